@@ -13,8 +13,8 @@ use base64::Engine as _;
 use cluster::catalog::token::hex;
 use cluster::config::Secret;
 use node_base::chance;
+use node_base::keys::derived;
 use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, CHACHA20_POLY1305, NONCE_LEN};
-use ring::hmac;
 
 /// How long somebody stays signed in.
 pub const SESSION: Duration = Duration::from_secs(12 * 3_600);
@@ -33,11 +33,9 @@ impl fmt::Debug for Seal {
 
 impl Seal {
     pub fn derived_from(secret: &Secret) -> Self {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
-        let derive = |purpose: &[u8]| hmac::sign(&secret, purpose);
-        let key = derive(b"holdfast: sessions of people, version 1");
+        let key = derived(secret, "holdfast: sessions of people, version 1");
         // Browsers keep one cookie for all ports of a machine, where several clusters may run.
-        let name = derive(b"holdfast: names of cookies, version 1");
+        let name = derived(secret, "holdfast: names of cookies, version 1");
         let key = UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).expect("both have 32 bytes");
         Self {
             key: LessSafeKey::new(key),

@@ -8,12 +8,13 @@ use actors::time::Timestamp;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
 use cluster::config::Secret;
+use node_base::keys::derived;
 use ring::hmac;
 
 /// Where images are handed out; the digits of the image's id follow.
 pub const PATH: &str = "/artifacts/";
 /// What the key is derived for.
-const PURPOSE: &[u8] = b"holdfast: links to artifacts, version 1";
+const PURPOSE: &str = "holdfast: links to artifacts, version 1";
 
 pub struct LinkKey(hmac::Key);
 
@@ -28,9 +29,7 @@ pub struct Link {
 
 impl LinkKey {
     pub fn derived_from(secret: &Secret) -> Self {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
-        let derived = hmac::sign(&secret, PURPOSE);
-        Self(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()))
+        Self(hmac::Key::new(hmac::HMAC_SHA256, derived(secret, PURPOSE).as_ref()))
     }
 
     /// Path and query of a link to an image of this tenant. It ends with the second in which `until` lies.

@@ -1,12 +1,14 @@
 //! Keys at rest: what devices and enrollment groups prove themselves by is wrapped before it leaves
 //! the node that was given it, and unwrapped where somebody may read it.
 
+mod derived;
 mod keyring;
 
 use actors::device::{Answer, Command, KeyCare, Owner, Refusal};
 use actors::id::{DeviceKey, TenantId};
 use cluster::admin::{AdminAsk, AdminDone, Denied, DeniedKind, PutEnrollment};
 
+pub use derived::derived;
 pub use keyring::Keyring;
 
 /// The command as the device's shard is to have it.
