@@ -7,7 +7,7 @@ use actors::expr::{Name, Root, Words};
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use actors::wire::duration;
-use cluster::api::TelemetryQuery;
+use cluster::api::{TelemetryQuery, TelemetryRow};
 use futures::stream::{StreamExt as _, TryStreamExt as _};
 use node_base::clock::now;
 use node_base::series::{Fill, Plan, Point, Series, POINTS_MAX};
@@ -264,46 +264,52 @@ async fn series_of(
         (device.device.to_string(), value, Series::new(question.plan), 0)
     };
     let mut all: Vec<Told> = question.values.iter().map(told).collect();
-    let mut after_seq = 0;
-    loop {
+    let ask = |after_seq, from| {
         let query = TelemetryQuery {
             after_seq,
-            from: Some(question.plan.from),
+            from,
             to: Some(question.plan.to),
             limit: PAGE_ROWS,
         };
-        let page = context.app.backend.telemetry(device, query, context.left());
-        let page = context.finish(page, Ask::Read).await?;
+        context.finish(context.app.backend.telemetry(device, query, context.left()), Ask::Read)
+    };
+    let mut from = Some(question.plan.from);
+    let mut page = ask(0, from).await?;
+    loop {
         left.set(left.get().checked_sub(page.rows.len() as u64).ok_or_else(|| {
             let detail = format!("there are more than {MESSAGES_MAX} messages between from and to; ask for less");
             Problem::new(Kind::BadParameter, detail).with("parameter", "from")
         })?);
-        for row in &page.rows {
-            let telemetry = &row.telemetry;
-            if question
-                .stream
-                .as_ref()
-                .is_some_and(|stream| *stream != telemetry.stream)
-            {
-                continue;
+        let Some(next) = page.next else {
+            add(&mut all, &page.rows, question);
+            return Ok(all);
+        };
+        // Once the beginning is found, the shard need not search for it again.
+        from = from.filter(|_| page.rows.is_empty());
+        // The shard reads the next page meanwhile.
+        let (following, ()) = futures::join!(ask(next, from), async { add(&mut all, &page.rows, question) });
+        page = following?;
+    }
+}
+
+fn add(all: &mut [Told], rows: &[TelemetryRow], question: &Question) {
+    let is_meant = |row: &&TelemetryRow| {
+        let stream = question.stream.as_ref();
+        row.enqueued_at >= question.plan.from && stream.is_none_or(|stream| *stream == row.telemetry.stream)
+    };
+    for row in rows.iter().filter(is_meant) {
+        let Ok(body) = serde_json::from_slice::<Value>(&row.telemetry.body) else {
+            continue;
+        };
+        for ((_, _, series, not_numbers), name) in all.iter_mut().zip(&question.values) {
+            let found = name.steps[1..].iter().try_fold(&body, |value, step| value.get(step));
+            match found {
+                None | Some(Value::Null) => {}
+                Some(Value::Number(number)) => series.add(row.enqueued_at, number.as_f64().unwrap_or(f64::NAN)),
+                // As switches are drawn.
+                Some(Value::Bool(is)) => series.add(row.enqueued_at, f64::from(u8::from(*is))),
+                Some(_) => *not_numbers += 1,
             }
-            let Ok(body) = serde_json::from_slice::<Value>(&telemetry.body) else {
-                continue;
-            };
-            for ((_, _, series, not_numbers), name) in all.iter_mut().zip(&question.values) {
-                let found = name.steps[1..].iter().try_fold(&body, |value, step| value.get(step));
-                match found {
-                    None | Some(Value::Null) => {}
-                    Some(Value::Number(number)) => series.add(row.enqueued_at, number.as_f64().unwrap_or(f64::NAN)),
-                    // As switches are drawn.
-                    Some(Value::Bool(is)) => series.add(row.enqueued_at, f64::from(u8::from(*is))),
-                    Some(_) => *not_numbers += 1,
-                }
-            }
-        }
-        match page.next {
-            Some(next) => after_seq = next,
-            None => return Ok(all),
         }
     }
 }
