@@ -1,0 +1,118 @@
+//! This very program as `holdfast chaos`: asked for its drills, started for one, told to end.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::sys::signal::{kill, Signal};
+use nix::unistd::Pid;
+use serde::Deserialize;
+
+use super::folder::{Begun, Folder, Run};
+use super::{DrillWish, ShippedDrill};
+use crate::clock::now;
+use crate::{program, stamp};
+
+/// A drill ends by its plan within minutes. One that has not ended after this is stopped.
+const RUN_MAX: Duration = Duration::from_secs(15 * 60);
+/// How long it may take to heal then; afterwards it is killed, and its warden heals.
+const STOP_MAX: Duration = Duration::from_secs(5 * 60);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// All that a cluster of the drill's own learns of the node's variables: others name the node's data and depot.
+const PASSED_ON: [&str; 5] = ["PATH", "HOME", "TMPDIR", "XDG_STATE_HOME", "HOLDFAST_WARDEN_STATE"];
+
+/// The drills that ship, in the order in which one would try them.
+///
+/// # Errors
+/// The program cannot be started again.
+pub fn shipped() -> io::Result<&'static [ShippedDrill]> {
+    #[derive(Deserialize)]
+    struct Listed {
+        drills: Vec<ShippedDrill>,
+    }
+    static KNOWN: OnceLock<Vec<ShippedDrill>> = OnceLock::new();
+    if let Some(known) = KNOWN.get() {
+        return Ok(known.as_slice());
+    }
+    let mut command = Command::new(program::this());
+    let told = command.args(["chaos", "list", "drills", "--output", "json"]).output()?;
+    let listed: Listed = serde_json::from_slice(&told.stdout)?;
+    Ok(KNOWN.get_or_init(|| listed.drills).as_slice())
+}
+
+/// `cluster`: the directory of the cluster to break; `None`: the drill starts one.
+pub fn start(folder: &Folder, wish: DrillWish, by: String, cluster: Option<&Path>) -> io::Result<Run> {
+    let (running, said) = folder.make()?;
+    let mut command = Command::new(program::this());
+    command.args(["chaos", "run", wish.drill.as_str(), "--out"]);
+    command.arg(std::path::absolute(&folder.path)?);
+    if wish.brief {
+        command.arg("--brief");
+    }
+    if let Some(dir) = cluster {
+        command.arg("--dir").arg(dir);
+    } else {
+        let passed = PASSED_ON
+            .iter()
+            .filter_map(|name| Some((name, std::env::var_os(name)?)));
+        command.env_clear().envs(passed);
+    }
+    // In its own folder no file has the drill's name, which would be taken instead of the one that ships.
+    command.current_dir(&folder.path).process_group(0);
+    let mut child = command.stdin(running).stdout(Stdio::null()).stderr(said).spawn()?;
+    let begun = Begun {
+        wish,
+        by,
+        at: stamp::text(now()),
+        pid: child.id(),
+    };
+    if let Err(error) = folder.note_begun(&begun) {
+        // Nobody could find it to stop it.
+        let _ = child.kill();
+        let _ = child.wait();
+        return Err(error);
+    }
+    let watched = folder.clone();
+    let watcher = std::thread::Builder::new().name("drill".into());
+    watcher.spawn(move || watch(child, &watched))?;
+    folder.run().ok_or_else(|| io::Error::other("its folder is gone"))
+}
+
+/// Does nothing to a run that has ended.
+pub fn stop(folder: &Folder) -> io::Result<()> {
+    // While the lock is held, the pid is still the drill's.
+    let Some(begun) = folder.begun().filter(|_| folder.is_running()) else {
+        return Ok(());
+    };
+    let pid = i32::try_from(begun.pid).map_err(io::Error::other)?;
+    match kill(Pid::from_raw(pid), Signal::SIGTERM) {
+        Ok(()) | Err(Errno::ESRCH) => folder.note_stopped(),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn watch(mut child: Child, folder: &Folder) {
+    if has_ended(&mut child, RUN_MAX) {
+        return;
+    }
+    tracing::warn!(run = folder.id, "a drill takes too long and is stopped");
+    if stop(folder).is_err() || !has_ended(&mut child, STOP_MAX) {
+        let _ = child.kill();
+        let _ = child.wait();
+    }
+}
+
+fn has_ended(child: &mut Child, within: Duration) -> bool {
+    let end = Instant::now() + within;
+    while matches!(child.try_wait(), Ok(None)) {
+        if Instant::now() >= end {
+            return false;
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+    true
+}
