@@ -1,0 +1,59 @@
+//! Takes the place of the crate `base2histogram` (`[patch]` in the workspace's manifest), and counts nothing.
+//!
+//! openraft fills sixteen histograms for each group, which can be read only with its feature `runtime-stats`. We do
+//! without that, and the real ones cost 20 MiB of tables in every process. Here is just what openraft names.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Histogram<T = ()>(PhantomData<T>);
+
+impl<T> Histogram<T> {
+    pub fn new() -> Self {
+        Self(PhantomData)
+    }
+
+    #[inline]
+    pub fn record(&mut self, _value: u64) {}
+
+    #[inline]
+    pub fn record_n(&mut self, _value: u64, _times: u64) {}
+
+    pub fn percentile_stats(&self) -> PercentileStats {
+        PercentileStats::default()
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PercentileStats {
+    pub samples: u64,
+    pub p0_1: u64,
+    pub p1: u64,
+    pub p5: u64,
+    pub p10: u64,
+    pub p50: u64,
+    pub p90: u64,
+    pub p99: u64,
+    pub p99_9: u64,
+}
+
+impl fmt::Display for PercentileStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("not counted")
+    }
+}
+
+#[derive(Default)]
+pub struct AsciiChart;
+
+impl AsciiChart {
+    pub fn new() -> Self {
+        Self
+    }
+
+    #[must_use]
+    pub fn add(self, _name: &str, _histogram: Histogram) -> Self {
+        self
+    }
+}
