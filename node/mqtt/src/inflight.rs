@@ -143,7 +143,10 @@ const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct InFlight {
     generation: u64,
+    /// Without memory while it is empty, as in most connections.
     entries: VecDeque<Entry>,
+    /// How many there were at most since it was empty last; a guess at the next time.
+    depth: usize,
     unacknowledged: usize,
     /// Number of the front entry; numbers are never reused.
     first: u64,
@@ -169,6 +172,7 @@ impl InFlight {
         Self {
             generation,
             entries: VecDeque::new(),
+            depth: 0,
             unacknowledged: 0,
             first: 1,
             next_ordinal: 1,
@@ -259,7 +263,11 @@ impl InFlight {
 
     fn append(&mut self, entry: Entry) {
         self.unacknowledged += usize::from(entry.after.publish_id().is_some());
+        if self.entries.is_empty() {
+            self.entries.reserve_exact(std::mem::take(&mut self.depth).max(1));
+        }
         self.entries.push_back(entry);
+        self.depth = self.depth.max(self.entries.len());
     }
 
     /// The next command to submit, if any may be submitted now.
@@ -393,6 +401,9 @@ impl InFlight {
             return None;
         }
         let entry = self.entries.pop_front()?;
+        if self.entries.is_empty() {
+            self.entries = VecDeque::new();
+        }
         self.unacknowledged -= usize::from(entry.after.publish_id().is_some());
         self.first += 1;
         self.cursor = self.cursor.saturating_sub(1);

@@ -463,42 +463,46 @@ async fn serve(guard: ConnectionGuard, stream: std::net::TcpStream, peer: Socket
         return metrics::rejected("closed_before_connect");
     };
     let shared = guard.shared.clone();
-    let Some(carrier) = carry(stream, &below).await else {
+    let Some(carrier) = Box::pin(carry(stream, &below)).await else {
         return metrics::rejected("tls_failed");
     };
     if !below.websocket {
         return speak(guard, Stream::Bare(carrier), peer).await;
     }
     if let Some(upgraded) = Box::pin(upgrade::accept(&shared, carrier, Vec::new(), peer)).await {
-        serve_websocket(guard, upgraded, peer).await;
+        Box::pin(serve_websocket(guard, upgraded, peer)).await;
     }
 }
 
 /// MQTT, from its first byte to the last.
 pub(super) async fn speak(guard: ConnectionGuard, stream: Stream, peer: SocketAddr) {
-    let shared = guard.shared.clone();
-    let mut socket = Socket::new(stream);
     // Boxed apart: most of a connection's life needs only the second.
+    if let Some(connection) = Box::pin(enter(guard.shared.clone(), stream, peer)).await {
+        connection.run().await;
+    }
+    drop(guard);
+}
+
+/// Lets a device in. Everybody else is served to the end here.
+async fn enter(shared: Arc<Shared>, stream: Stream, peer: SocketAddr) -> Option<Box<Connection<Stream>>> {
+    let mut socket = Socket::new(stream);
     let admitted = Box::pin(handshake::admit(&shared, &mut socket, peer)).await;
     match admitted {
         Some(Entry::Device(admitted)) => {
             probe(socket.stream(), admitted.keep_alive_secs);
-            Box::new(Connection::new(shared, socket, *admitted)).run().await;
+            return Some(Box::new(Connection::new(shared, socket, *admitted)));
         }
-        Some(Entry::Registration(registration)) => {
-            Box::pin(registration.serve(&mut socket)).await;
-            socket.close_gently(shared.limits.linger).await;
-        }
+        Some(Entry::Registration(registration)) => Box::pin(registration.serve(&mut socket)).await,
         Some(Entry::BackEnd(reading)) => {
             probe(socket.stream(), reading.keep_alive_secs);
             if let Some(door) = &shared.door {
                 Box::pin(reading.serve(&shared, door, &mut socket)).await;
             }
-            socket.close_gently(shared.limits.linger).await;
         }
-        None => socket.close_gently(shared.limits.linger).await,
+        None => {}
     }
-    drop(guard);
+    socket.close_gently(shared.limits.linger).await;
+    None
 }
 
 /// `None`: there is no TLS with this client.

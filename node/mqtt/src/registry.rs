@@ -58,7 +58,10 @@ impl Registry {
             mailbox: mailbox.clone(),
             vouched: None,
         };
-        self.stripe(key).entry(key.clone()).or_default().push(live);
+        let mut stripe = self.stripe(key);
+        // Nearly every device has one connection.
+        let all = stripe.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1));
+        all.push(live);
     }
 
     pub(super) fn opened(&self, key: &DeviceKey, mailbox: &Arc<Mailbox>, generation: u64) {

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use actors::wire::codec;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::OptionalSend;
@@ -110,10 +110,11 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut ready = entries.ready_chunks(CHUNK_ENTRIES_MAX);
-        while let Some(entries) = ready.next().await {
+        let mut entries = entries.fuse();
+        while let Some(first) = entries.next().await {
             let (mut chunk, mut bytes) = (Vec::new(), 0);
-            for entry in entries {
+            let ready = std::iter::from_fn(|| entries.next().now_or_never().flatten());
+            for entry in std::iter::once(first).chain(ready).take(CHUNK_ENTRIES_MAX) {
                 let entry = entry?;
                 bytes += payload_len(&entry.0.payload);
                 chunk.push(entry);
