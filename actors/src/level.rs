@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 /// | level | adds |
 /// | --- | --- |
 /// | 0 | what commit `2ebfd92` wrote and sent |
-/// | 1 | sessions that end with a goodbye, the model that a device names, message counts of devices, reserved ids, lists and counts of devices by any [expression](crate::expr), jobs and standing configurations, images of firmware, feeds, rules and alarms |
+/// | 1 | sessions that end with a goodbye, the model that a device names, message counts of devices, reserved ids, lists and counts of devices by any [expression](crate::expr), jobs and standing configurations, images of firmware, feeds, rules and alarms, one heartbeat for all groups |
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Level(pub u16);
 
@@ -28,6 +28,8 @@ impl Level {
     pub const FEEDS: Self = Self(1);
     /// Devices have alarms, and remember what rules gather.
     pub const RULES: Self = Self(1);
+    /// Nodes vouch for the groups that they lead.
+    pub const HEARTBEAT: Self = Self(1);
     /// The highest that this program speaks.
     pub const SPOKEN: Self = Self::GOODBYE;
 

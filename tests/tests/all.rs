@@ -43,6 +43,7 @@ mod fault_overload;
 mod fault_pause;
 mod fault_power;
 mod fault_readers;
+mod fault_rest;
 mod fault_unfit;
 mod fault_vanish;
 mod lasting_names;

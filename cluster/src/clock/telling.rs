@@ -61,7 +61,7 @@ impl Keeping {
             let pause = if self.clock.is_settled() { LOOK } else { LOOK_AT_START };
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = tokio::time::sleep(pause) => {}
+                () = crate::grid::sleep(pause) => {}
             }
         }
     }

@@ -31,6 +31,7 @@ const BYTES_MAX: usize = 4 << 20;
 pub async fn page(group: &Group, query: &FeedQuery, reads: &Background) -> Result<FeedPage, CallError> {
     let until = Instant::now() + Duration::from_millis(query.wait_ms).min(WAIT_MAX);
     let mut query = query.clone();
+    group.admit_reader().await;
     loop {
         // Registered before looking, so that nothing is missed between the two.
         let mut fed = std::pin::pin!(group.shared.fed.notified());

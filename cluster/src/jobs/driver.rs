@@ -21,7 +21,7 @@ const EXACT_MAX: u64 = 900;
 
 pub async fn run(cluster: Cluster) -> Result<(), TaskError> {
     loop {
-        tokio::time::sleep(TICK).await;
+        crate::grid::sleep(TICK).await;
         if cluster.leader(ShardId::CATALOG) == Some(cluster.gateway().node) {
             if let Err(error) = round(&cluster).await {
                 tracing::debug!(%error, "jobs are looked at again later");

@@ -21,7 +21,7 @@ const DISOWNED_LASTS_MS: u64 = 10_000;
 const TICK: Duration = Duration::from_millis(200);
 /// Ticks between two tellings of figures.
 const TOLD_EVERY: u64 = 5;
-/// Peers say it twice a second; one that is silent for longer has nothing to say any more.
+/// Peers say it more than once a second; one that is silent for longer has nothing to say any more.
 const TOLD_LASTS_MS: u64 = 3_000;
 /// Reasons that are kept of one peer.
 const TOLD_MAX: usize = 32;
@@ -93,7 +93,7 @@ impl FitnessMonitor {
             }
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = tokio::time::sleep(TICK) => {}
+                () = crate::grid::sleep(TICK) => {}
             }
         }
         Ok(())
@@ -174,6 +174,7 @@ impl FitnessMonitor {
                 metrics::gauge!("holdfast_devices_registered", "shard" => shard).set(devices as f64);
             }
         }
+        metrics::gauge!("holdfast_raft_resting").set(groups.iter().filter(|group| group.rests()).count() as f64);
         let peers = self.peers.router.transport().map(Transport::peers).unwrap_or_default();
         for peer in &peers {
             let connected = f64::from(u8::from(self.peers.is_connected(*peer)));

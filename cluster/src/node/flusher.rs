@@ -8,10 +8,12 @@ use std::time::Duration;
 use actors::id::ShardId;
 use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::peers::Peers;
 use crate::background::Background;
 use crate::disk::DiskGuard;
+use crate::grid;
 use crate::raft::log::watermarks;
 use crate::storage::disk_space;
 use crate::storage::reserve::DiskLevel;
@@ -24,6 +26,8 @@ const TICK: Duration = Duration::from_secs(1);
 const REST_EVERY: Duration = Duration::from_secs(10);
 /// How often the disk is looked at: somebody else may fill it at once.
 const DISK_LOOK: Duration = Duration::from_millis(20);
+/// The same while there is room and nothing is written. The log looks for itself before it writes.
+const IDLE_DISK_LOOK: Duration = Duration::from_millis(200);
 /// Unflushed state that is flushed at once, at most: each node has a limit of its own.
 pub const FLUSH_BYTES: u64 = 32 * 1024 * 1024;
 
@@ -113,8 +117,12 @@ impl Flusher {
 
     /// For the time of one tick.
     async fn watch_disk(&self) {
-        for _ in 0..TICK.as_millis() / DISK_LOOK.as_millis() {
-            tokio::time::sleep(DISK_LOOK).await;
+        let end = grid::next(TICK);
+        let mut submitted = None;
+        while Instant::now() < end {
+            let now = Some(self.log.counters().submitted);
+            let is_idle = std::mem::replace(&mut submitted, now) == now && self.disk.level() == DiskLevel::Ample;
+            grid::sleep(if is_idle { IDLE_DISK_LOOK } else { DISK_LOOK }).await;
             self.disk.look(self.state.unflushed_bytes());
             let crowded = self.disk.level() > DiskLevel::Ample;
             self.peers.service.scrubbing.note_crowded(crowded);

@@ -1,76 +1,120 @@
 //! Measures how late the timers of the arbiters fire. A process that gets too little CPU time hears its leaders
 //! late, which is no evidence against them: it stands for no election while it is connected to the leader in
-//! question.
+//! question. And nobody vouches for a replica whose arbiter stands still.
 //!
 //! Heartbeats share the arbiters with everything else. Under more load than the machine carries,
 //! each of their hops waits for a round of other work; elections would come on top of it, and make
 //! the load of one moment the outage of the next. A leader whose process has died closes its
 //! connections, and one that is silent has them closed after three seconds, so patience ends.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use actors::time::Clock;
+use actors::id::ShardId;
+use tokio::time::Instant;
 
-use super::peers::Peers;
+use crate::grid;
 
-const INTERVAL: Duration = Duration::from_millis(50);
+const INTERVAL: Duration = Duration::from_millis(200);
 /// How late a timer may fire without consequence.
-const LATE_MS: u64 = 100;
+const LATE: Duration = Duration::from_millis(100);
 /// How long one late timer is remembered.
-const PATIENCE_MS: u64 = 1_000;
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Shared by all arbiters.
-#[derive(Default)]
-pub struct LagMonitor {
-    patient_until_ms: AtomicU64,
+pub struct LagMonitor(Mutex<Timers>);
+
+struct Timers {
+    /// When each arbiter's is to fire; `None` before it has run.
+    due: Vec<Option<Instant>>,
+    patient_until: Option<Instant>,
+}
+
+impl Timers {
+    /// Returns how late it was.
+    fn fired(&mut self, arbiter: usize, now: Instant, next: Instant) -> Duration {
+        let late = self.due[arbiter].replace(next).map_or(Duration::ZERO, |due| now - due);
+        if late > LATE {
+            self.patient_until = Some(now + PATIENCE);
+        }
+        late
+    }
+
+    fn overdue(&self, now: Instant) -> impl Iterator<Item = bool> + '_ {
+        self.due.iter().map(move |due| due.is_some_and(|due| now > due + LATE))
+    }
+
+    fn is_patient(&self, now: Instant) -> bool {
+        self.patient_until.is_some_and(|until| now < until) || self.overdue(now).any(|overdue| overdue)
+    }
 }
 
 impl LagMonitor {
-    /// A timer fired this much late.
-    fn record(&self, late_ms: u64, now_ms: u64) {
-        if late_ms > LATE_MS {
-            self.patient_until_ms.fetch_max(now_ms + PATIENCE_MS, Ordering::Relaxed);
-        }
+    pub fn new(arbiters: usize) -> Self {
+        Self(Mutex::new(Timers {
+            due: vec![None; arbiters],
+            patient_until: None,
+        }))
     }
 
-    fn is_patient(&self, now_ms: u64) -> bool {
-        now_ms < self.patient_until_ms.load(Ordering::Relaxed)
+    fn lock(&self) -> MutexGuard<'_, Timers> {
+        self.0.lock().expect("no holder of this lock panics")
     }
 
-    /// Measures timers for as long as the arbiter lives.
-    pub async fn run(self: Arc<Self>, peers: Arc<Peers>, clock: Arc<dyn Clock>) {
-        let interval_ms = u64::try_from(INTERVAL.as_millis()).expect("a short time");
-        let late = metrics::histogram!("holdfast_arbiter_late_seconds");
+    /// Whether a timer is late, or was a moment ago.
+    pub fn is_patient(&self) -> bool {
+        self.lock().is_patient(Instant::now())
+    }
+
+    /// Says of each shard whether its arbiter is on time now.
+    pub fn running(&self) -> impl Fn(ShardId) -> bool {
+        let overdue: Vec<bool> = self.lock().overdue(Instant::now()).collect();
+        move |shard| !overdue[arbiter_of(shard, overdue.len())]
+    }
+
+    /// Measures timers for as long as the arbiter with this number lives.
+    pub async fn run(self: Arc<Self>, arbiter: usize) {
+        let lateness = metrics::histogram!("holdfast_arbiter_late_seconds");
         loop {
-            let before = clock.monotonic_ms();
-            tokio::time::sleep(INTERVAL).await;
-            let now = clock.monotonic_ms();
-            let late_ms = now.saturating_sub(before + interval_ms);
-            late.record(late_ms as f64 / 1_000.0);
-            self.record(late_ms, now);
-            let patient = self.is_patient(now);
-            for group in peers.groups() {
-                let leader = group.role().leader.filter(|leader| *leader != peers.me.node);
-                group.stand_for_election(!(patient && leader.is_some_and(|leader| peers.is_connected(leader))));
-            }
+            let next = grid::next(INTERVAL);
+            let late = self.lock().fired(arbiter, Instant::now(), next);
+            lateness.record(late.as_secs_f64());
+            tokio::time::sleep_until(next).await;
         }
     }
+}
+
+/// Which of so many arbiters runs the shard.
+pub fn arbiter_of(shard: ShardId, arbiters: usize) -> usize {
+    usize::from(shard.0) % arbiters
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const MOMENT: Duration = Duration::from_millis(1);
+
     /// One late timer makes patient for a while, not for ever; punctual ones do not.
     #[test]
     fn patience_follows_lateness() {
-        let lag_monitor = LagMonitor::default();
-        lag_monitor.record(LATE_MS, 1_000);
-        assert!(!lag_monitor.is_patient(1_000));
-        lag_monitor.record(LATE_MS + 1, 2_000);
-        assert!(lag_monitor.is_patient(2_000) && lag_monitor.is_patient(2_999));
-        assert!(!lag_monitor.is_patient(2_000 + PATIENCE_MS));
+        let (monitor, due) = (LagMonitor::new(1), Instant::now());
+        let (mut timers, later) = (monitor.lock(), due + 10 * PATIENCE);
+        timers.fired(0, due, due);
+        timers.fired(0, due + LATE, later);
+        assert!(!timers.is_patient(due + LATE));
+        let now = later + LATE + MOMENT;
+        assert_eq!(timers.fired(0, now, now + 10 * PATIENCE), LATE + MOMENT);
+        assert!(timers.is_patient(now) && timers.is_patient(now + PATIENCE - MOMENT));
+        assert!(!timers.is_patient(now + PATIENCE));
+    }
+
+    #[test]
+    fn an_arbiter_that_stands_still_is_known_before_it_goes_on() {
+        let (monitor, now) = (LagMonitor::new(2), Instant::now());
+        monitor.lock().fired(0, now, now + 3600 * PATIENCE);
+        monitor.lock().fired(1, now, now - LATE - MOMENT);
+        assert!(monitor.is_patient());
+        assert_eq!([0, 1, 2].map(ShardId).map(monitor.running()), [true, false, true]);
     }
 }

@@ -51,7 +51,7 @@ impl LeaderBalancer {
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = tokio::time::sleep(TICK) => {}
+                () = crate::grid::sleep(TICK) => {}
             }
             self.balance().await;
         }

@@ -38,7 +38,7 @@ impl Levels {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
                 changed = level.changed() => changed?,
-                () = tokio::time::sleep(TICK) => {}
+                () = crate::grid::sleep(TICK) => {}
             }
         }
     }

@@ -9,6 +9,7 @@ pub mod failover;
 mod feed_keeper;
 pub mod fit;
 pub mod flusher;
+mod heartbeat;
 mod image_keeper;
 mod lag_monitor;
 pub mod leader_announcer;

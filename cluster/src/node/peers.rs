@@ -13,11 +13,12 @@ use bytes::Bytes;
 use super::downlink_counters::DownlinkCounters;
 use super::failover;
 use super::fit::PeerFitness;
+use super::lag_monitor::LagMonitor;
 use crate::api::{DownlinkSink, MethodCall, MethodError, MethodReply};
 use crate::clock::ClusterClock;
 use crate::fitness::{Fitness, Unfit};
 use crate::raft::group::{seeded, Group};
-use crate::raft::rpc;
+use crate::raft::{heartbeat, rpc};
 use crate::requests::protocol::{Ask, AskResult};
 use crate::requests::rebuilds::Rebuilds;
 use crate::requests::Service;
@@ -47,6 +48,8 @@ pub struct Peers {
     pub rebuilds: Arc<Rebuilds>,
     /// When the shards led here propose.
     pub proposals: Arc<ProposalScheduler>,
+    /// How late the arbiters are.
+    pub lag: Arc<LagMonitor>,
     groups: RwLock<BTreeMap<ShardId, Group>>,
     links: Mutex<BTreeMap<NodeId, Link>>,
     /// Peers whose process is known to have ended.
@@ -73,6 +76,7 @@ impl Peers {
         router: Arc<Router>,
         service: Arc<Service>,
         downlinks: Arc<dyn DownlinkSink>,
+        arbiters: usize,
     ) -> Self {
         Self {
             me,
@@ -82,6 +86,7 @@ impl Peers {
             service,
             downlinks,
             proposals: Arc::default(),
+            lag: Arc::new(LagMonitor::new(arbiters)),
             groups: RwLock::default(),
             links: Mutex::default(),
             gone: Mutex::default(),
@@ -219,6 +224,14 @@ impl Peers {
         });
     }
 
+    fn heartbeat(&self, from: NodeId, body: &[u8], answer: Answer) {
+        let runs = self.lag.running();
+        let groups = self.groups.read().expect("no holder of this lock panics");
+        if let Some(answered) = heartbeat::answer(from, body, |shard| groups.get(&shard).filter(|_| runs(shard))) {
+            answer.send(answered);
+        }
+    }
+
     fn call(&self, from: NodeId, form: Form, body: &[u8], answer: Answer) {
         #[cfg_attr(not(feature = "planted"), allow(unused_mut))]
         let Ok(mut call) = form.decode_call(body) else {
@@ -284,6 +297,7 @@ impl Handler for PeerHandler {
             (Class::Device, KIND_ASK) => self.0.ask(Form::First, &body, answer),
             (Class::Device | Class::Snapshot, KIND_ASK_MORE) => self.0.ask(Form::More, &body, answer),
             (Class::Device, KIND_METHOD) => self.0.method(from, &body, answer),
+            (Class::Control, rpc::KIND_HEARTBEAT) => self.0.heartbeat(from, &body, answer),
             (Class::Append | Class::Control | Class::Snapshot, kind) => {
                 if class == Class::Append {
                     self.0.proposals.nudge();

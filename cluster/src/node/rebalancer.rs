@@ -67,7 +67,7 @@ impl Rebalancer {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
                 changed = watched.changed() => changed?,
-                () = tokio::time::sleep(pause) => {}
+                () = crate::grid::sleep(pause) => {}
             }
         }
     }

@@ -14,6 +14,7 @@ use futures::StreamExt;
 use tokio::sync::{oneshot, watch, Mutex};
 
 use super::damage_handler::DamageHandler;
+use super::lag_monitor::arbiter_of;
 use super::ledger::FileLedger;
 use super::peers::Peers;
 use super::rebuild::AT_ONCE;
@@ -200,7 +201,7 @@ impl Replicas {
     }
 
     fn arbiter(&self, shard: ShardId) -> &actix_rt::ArbiterHandle {
-        &self.arbiters[usize::from(shard.0) % self.arbiters.len()]
+        &self.arbiters[arbiter_of(shard, self.arbiters.len())]
     }
 
     /// From the disk to served shards, and on from there until the node stops. Waits for peers as
@@ -240,7 +241,7 @@ impl Replicas {
                 self.follow(&now).await?;
                 tokio::select! {
                     changed = watched.changed() => changed?,
-                    () = tokio::time::sleep(LOOK_AGAIN) => {}
+                    () = crate::grid::sleep(LOOK_AGAIN) => {}
                 }
             }
             #[allow(unreachable_code)] // says what an error would be

@@ -26,7 +26,7 @@ use crate::transport::Refusal;
 const FIRST_CONTACT: Duration = Duration::from_millis(600);
 const POLL: Duration = Duration::from_millis(10);
 /// How often peers that have come since are asked.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LOOK_EVERY: Duration = Duration::from_millis(400);
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
 /// By peer: the run that was asked last.
@@ -68,7 +68,7 @@ impl Replicas {
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = crate::grid::sleep(LOOK_EVERY) => {}
             }
             let reason = match self.disowned()? {
                 // A directory that never took part is judged where it waits to.

@@ -18,8 +18,8 @@ use super::disk::{self, Opening, Stores};
 use super::feed_keeper::FeedKeeper;
 use super::fit::FitnessMonitor;
 use super::flusher::{Flusher, FLUSH_BYTES};
+use super::heartbeat::Heartbeat;
 use super::image_keeper::ImageKeeper;
-use super::lag_monitor::LagMonitor;
 use super::leader_announcer::LeaderAnnouncer;
 use super::leader_balancer::LeaderBalancer;
 use super::levels::Levels;
@@ -42,6 +42,7 @@ use crate::figures::LastHour;
 use crate::fitness::Reason;
 use crate::images::ImageStore;
 use crate::quota::{AskUse, Ledger, Meters};
+use crate::raft::vouches::Timing;
 use crate::requests::node::Used;
 use crate::requests::Asking;
 use crate::requests::{Service, SENDING_MAX};
@@ -198,15 +199,16 @@ pub async fn start(
         router: router.clone(),
         service: service.clone(),
     });
+    let arbiters: Vec<actix_rt::Arbiter> = (0..config.workers.max(1)).map(|_| actix_rt::Arbiter::new()).collect();
     let peers = Arc::new(Peers::new(
         me,
         clock.clone(),
         router.clone(),
         service.clone(),
         downlinks,
+        arbiters.len(),
     ));
     let _ = peers.time.set(time.clone());
-    let arbiters: Vec<actix_rt::Arbiter> = (0..config.workers.max(1)).map(|_| actix_rt::Arbiter::new()).collect();
     let arbiter_handles: Vec<actix_rt::ArbiterHandle> = arbiters.iter().map(actix_rt::Arbiter::handle).collect();
     let rng = Mutex::new(rng);
     let nonces: Nonces = Arc::new(move || {
@@ -293,6 +295,11 @@ pub async fn start(
         peers: peers.clone(),
         transport: transport.clone(),
     });
+    let heartbeat = Arc::new(Heartbeat {
+        peers: peers.clone(),
+        transport: transport.clone(),
+        interval: Timing::of(&config).beat(),
+    });
     let quotas = Arc::new(Ledger::new(
         (tenants.clone(), catalog.clone()),
         service.meters.clone(),
@@ -353,6 +360,7 @@ pub async fn start(
     });
     let mut tasks = supervisor_tasks(&replicas, (&flusher, &fatal), &catalog, &router);
     tasks.extend([
+        kept!("heartbeat", heartbeat),
         kept!("leader_balancer", leader_balancer),
         kept!("scrub", scrub),
         kept!("fitness_monitor", fitness_monitor),
@@ -413,9 +421,8 @@ pub async fn start(
         }
         starting.fitness.note(Reason::Starting, None);
     });
-    let lag_monitor = Arc::<LagMonitor>::default();
-    for arbiter in &arbiter_handles {
-        arbiter.spawn(lag_monitor.clone().run(peers.clone(), clock.clone()));
+    for (number, arbiter) in arbiter_handles.iter().enumerate() {
+        arbiter.spawn(peers.lag.clone().run(number));
     }
     Ok(Running {
         config,

@@ -209,7 +209,7 @@ impl Ledger {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
                 changed = tenants.changed() => changed?,
-                () = tokio::time::sleep(TICK) => {}
+                () = crate::grid::sleep(TICK) => {}
             }
             let now = Instant::now();
             if now - last >= TICK / 2 {

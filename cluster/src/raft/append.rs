@@ -4,8 +4,6 @@
 //! that it applies too. Under load the next entries leave a moment later and say the same: such an
 //! append waits a little, and does not travel at all when entries overtake it.
 
-use std::time::Duration;
-
 use futures::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::RPCError;
@@ -16,9 +14,6 @@ use openraft::OptionalSend;
 
 use super::network::GroupLink;
 use super::types::{LogId, TypeConfig};
-
-/// How much later a follower may learn that something was committed.
-const COMMIT_LINGER: Duration = Duration::from_millis(10);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Answered = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -65,7 +60,7 @@ impl<S: Stream<Item = Request> + Unpin> Appending<'_, S> {
             return None;
         }
         let mut held: Option<Request> = None;
-        let linger = tokio::time::sleep(COMMIT_LINGER);
+        let linger = tokio::time::sleep(self.link.commit_linger());
         tokio::pin!(linger);
         loop {
             let request = tokio::select! {
@@ -76,7 +71,9 @@ impl<S: Stream<Item = Request> + Unpin> Appending<'_, S> {
             match request {
                 Some(request) if request.entries.is_empty() && self.sent_entries => {
                     if held.is_none() {
-                        linger.as_mut().reset(tokio::time::Instant::now() + COMMIT_LINGER);
+                        linger
+                            .as_mut()
+                            .reset(tokio::time::Instant::now() + self.link.commit_linger());
                     }
                     held = Some(request);
                 }

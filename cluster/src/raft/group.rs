@@ -27,12 +27,14 @@ use super::machine::{
     Apply, GroupMachine, GroupShared, Position, PAYLOAD_BARRIER, PAYLOAD_DIGEST, PAYLOAD_FEED, PAYLOAD_FORGET,
 };
 use super::network::GroupNetworkFactory;
+use super::rest::Rest;
 use super::retire::{retired, Retired};
 use super::rpc;
 use super::snapshot::{Into, Receiver, Sender, TransferError};
 use super::types::{
     term_of, ClientWriteError, Entry, EntryPayload, OnComplete, Payload, Raft, TypeConfig, WriteResult,
 };
+use super::vouches::Timing;
 use crate::config::ClusterConfig;
 use crate::fatal::Fatal;
 use crate::storage::disk_space::HasSpace;
@@ -60,20 +62,32 @@ pub fn seeded<F: Future>(seed: u64, task: F) -> impl Future<Output = F::Output> 
 
 /// One replica of one group.
 #[derive(Clone)]
-pub struct Group {
+pub struct Group(Arc<Opened>);
+
+impl std::ops::Deref for Group {
+    type Target = Opened;
+
+    fn deref(&self) -> &Opened {
+        &self.0
+    }
+}
+
+/// What all handles of a replica share.
+pub struct Opened {
     pub shard: ShardId,
     pub node: NodeId,
     pub shared: Arc<GroupShared>,
     pub(super) raft: Raft,
     log: GroupLog,
-    receiver: Arc<Receiver>,
-    transport: Transport,
+    receiver: Receiver,
+    pub(super) transport: Transport,
+    pub(super) rest: Arc<Rest>,
     /// What this node once gave back of this group; see [`super::retire`].
-    retired: Option<Arc<Retired>>,
+    retired: Option<Retired>,
     /// It is known to have all of that again, if there is any.
-    restored: Arc<AtomicBool>,
+    restored: AtomicBool,
     /// How far somebody has read who wants all of the log, and when.
-    follower: Arc<Mutex<Option<(u64, tokio::time::Instant)>>>,
+    follower: Mutex<Option<(u64, tokio::time::Instant)>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,15 +203,17 @@ impl Group {
         let shard = parts.shard;
         let disk = |source| GroupError::Disk { shard, source };
         let raft_error = |reason: String| GroupError::Raft { shard, reason };
-        let retired = retired(&*parts.log, shard).map_err(disk)?.map(Arc::new);
+        let retired = retired(&*parts.log, shard).map_err(disk)?;
         let log = GroupLog::open(shard, parts.log).map_err(disk)?;
-        let restored = has_again(&log, retired.as_deref());
+        let restored = has_again(&log, retired.as_ref());
         let settings = Config {
             enable_elect: restored,
             ..raft_config(config)
         };
         let settings = settings.validate().map_err(|e| raft_error(e.to_string()))?;
+        let rest = Rest::new(Timing::of(config));
         let network = GroupNetworkFactory {
+            rest: rest.clone(),
             transport: parts.transport.clone(),
             shared: parts.shared.clone(),
         };
@@ -205,8 +221,8 @@ impl Group {
         let raft = Raft::new(config.node_id, Arc::new(settings), network, log.clone(), machine)
             .await
             .map_err(|e| raft_error(e.to_string()))?;
-        let receiver = Arc::new(Receiver::new(parts.shared.clone(), parts.has_space));
-        Ok(Self {
+        let receiver = Receiver::new(parts.shared.clone(), parts.has_space);
+        Ok(Self(Arc::new(Opened {
             shard,
             node: config.node_id,
             shared: parts.shared,
@@ -214,10 +230,11 @@ impl Group {
             log,
             receiver,
             transport: parts.transport,
+            rest,
             retired,
-            restored: Arc::new(AtomicBool::new(restored)),
-            follower: Arc::default(),
-        })
+            restored: AtomicBool::new(restored),
+            follower: Mutex::default(),
+        })))
     }
 
     /// Gives an empty replica its first membership; without effect on one that has any, or that
@@ -244,7 +261,14 @@ impl Group {
     pub async fn propose(&self, payload: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
         // A stopping core drops what it was given.
         let done = always(done);
-        let responder = OnComplete::new(move |result: WriteResult| done(translate(result)));
+        let open = self.rest.open();
+        if let Err(leader) = self.rise().await {
+            return done(Err(ProposeError::Rejected { leader }));
+        }
+        let responder = OnComplete::new(move |result: WriteResult| {
+            drop(open);
+            done(translate(result));
+        });
         if let Err(error) = self.raft.client_write_ff(Payload(payload), Some(responder)).await {
             tracing::warn!(shard = %self.shard, %error, "proposal not taken, the group has stopped");
         }
@@ -306,6 +330,7 @@ impl Group {
         if actors::planted::is(actors::planted::Planted::StaleRead) && self.role().leading {
             return Ok(());
         }
+        let _open = self.rest.open();
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error.forward_to_leader().and_then(|f| f.leader_id)),
@@ -333,7 +358,7 @@ impl Group {
     /// While it has less, its log may end in a membership from long ago. If that names this node
     /// alone, nobody else's vote would be needed to lead, and to commit what contradicts the others.
     fn is_restored(&self) -> bool {
-        if !self.restored.load(Ordering::Relaxed) && has_again(&self.log, self.retired.as_deref()) {
+        if !self.restored.load(Ordering::Relaxed) && has_again(&self.log, self.retired.as_ref()) {
             self.restored.store(true, Ordering::Relaxed);
         }
         self.restored.load(Ordering::Relaxed)
@@ -365,6 +390,7 @@ impl Group {
         if vote.leader_id.voted_for != dead {
             return;
         }
+        self.rest.release();
         let successor = if elect && self.is_restored() { self.node } else { dead };
         let request = TransferLeaderRequest::new(vote, successor, None);
         if let Err(error) = self.raft.handle_transfer_leader(request).await {
@@ -374,6 +400,7 @@ impl Group {
 
     /// Asks `to` to take over. Returns at once; watch the role.
     pub async fn start_transfer(&self, to: NodeId) {
+        self.rest.hand_over(self.role().term);
         let _ = self.raft.trigger().transfer_leader(to).await;
     }
 
@@ -553,17 +580,22 @@ impl Group {
                 let request = rpc::decode_append(body)?;
                 codec::encode(&self.raft.append_entries(request).await.ok()?)
             }
-            rpc::KIND_VOTE => codec::encode(&self.raft.vote(self.candidacy(&body)?).await.ok()?),
-            rpc::KIND_PRE_VOTE => codec::encode(&self.raft.pre_vote(self.candidacy(&body)?).await.ok()?),
-            rpc::KIND_TRANSFER if self.is_restored() => codec::encode(
-                &self
-                    .raft
-                    .handle_transfer_leader(codec::decode(&body).ok()?)
-                    .await
-                    .ok()?,
-            ),
+            rpc::KIND_VOTE | rpc::KIND_PRE_VOTE => {
+                let request = self.candidacy(&body)?;
+                codec::encode(&match self.refusal(&request) {
+                    Some(refusal) => refusal,
+                    None if kind == rpc::KIND_VOTE => self.raft.vote(request).await.ok()?,
+                    None => self.raft.pre_vote(request).await.ok()?,
+                })
+            }
+            rpc::KIND_TRANSFER if self.is_restored() => {
+                let request = codec::decode(&body).ok()?;
+                self.rest.release();
+                codec::encode(&self.raft.handle_transfer_leader(request).await.ok()?)
+            }
             rpc::KIND_SNAPSHOT_BEGIN | rpc::KIND_SNAPSHOT_CHUNK | rpc::KIND_SNAPSHOT_END => {
-                return Some(self.receiver.serve(Into::Raft(&self.raft), from, kind, body).await)
+                // In a box: every append would keep room for it.
+                return Some(Box::pin(self.receiver.serve(Into::Raft(&self.raft), from, kind, body)).await);
             }
             _ => return None,
         };
@@ -607,7 +639,9 @@ impl Group {
             .heartbeat
             .as_ref()
             .and_then(|heard| heard.get(&node)?.as_ref().map(|at| at.elapsed()));
-        heard.is_some_and(|silent| silent <= age)
+        let is_vouched =
+            || metrics.state == ServerState::Leader && self.rest.hears_from(metrics.current_term, node, age);
+        heard.is_some_and(|silent| silent <= age) || is_vouched()
     }
 
     /// A request for a vote, unless it is one of a candidate that lacks what this node had before

@@ -95,6 +95,8 @@ impl Group {
         let unchanged = Precondition::LastMembershipLogId {
             last_membership_log_id: Some(super::log::log_id(from.term, from.index)),
         };
+        let _open = self.rest.open();
+        self.rise().await.map_err(|leader| StepError::NotLeader { leader })?;
         match self.raft.change_membership_if(changes, retain, [unchanged]).await {
             Ok(_) => Ok(()),
             Err(error) => Err(refusal(error)),

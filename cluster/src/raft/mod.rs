@@ -5,14 +5,17 @@
 
 mod append;
 pub mod group;
+pub mod heartbeat;
 pub mod log;
 pub mod machine;
 pub mod membership;
 pub mod network;
 mod quorum;
+mod rest;
 pub mod retire;
 pub mod rpc;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod types;
+pub mod vouches;

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::id::NodeId;
+use actors::id::{NodeId, ShardId};
 use actors::wire::codec;
 use bytes::Bytes;
 use futures::Stream;
@@ -22,6 +22,7 @@ use serde::Serialize;
 
 use super::append;
 use super::machine::GroupShared;
+use super::rest::Rest;
 use super::rpc;
 use super::snapshot::{describe, Sender, SnapshotData, TransferError};
 use super::types::{TypeConfig, Vote};
@@ -29,6 +30,7 @@ use crate::transport::{Class, SendError, Transport};
 
 /// Makes the connections of one group.
 pub struct GroupNetworkFactory {
+    pub(super) rest: Arc<Rest>,
     pub transport: Transport,
     pub shared: Arc<GroupShared>,
 }
@@ -36,6 +38,7 @@ pub struct GroupNetworkFactory {
 impl GroupNetworkFactory {
     fn link(&self, target: NodeId, class: Class) -> GroupLink {
         GroupLink {
+            rest: self.rest.clone(),
             transport: self.transport.clone(),
             shared: self.shared.clone(),
             target,
@@ -62,13 +65,25 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetworkFactory {
 
 /// One group's way to one replica. `class` is where its appends go.
 pub struct GroupLink {
+    rest: Arc<Rest>,
     transport: Transport,
     shared: Arc<GroupShared>,
     target: NodeId,
     class: Class,
 }
 
+/// How much later a follower may learn that something was committed, if somebody waits for that.
+const COMMIT_LINGER: Duration = Duration::from_millis(10);
+
 impl GroupLink {
+    /// How long news of a commit waits for entries to travel with. Every node acts on the catalog at once.
+    pub(super) fn commit_linger(&self) -> Duration {
+        match self.shared.shard != ShardId::CATALOG && self.rest.is_unread(self.target) {
+            true => self.rest.timing.heartbeat,
+            false => COMMIT_LINGER,
+        }
+    }
+
     async fn send(&self, class: Class, kind: u8, body: Bytes, ttl: Duration) -> Result<Bytes, RPCError<TypeConfig>> {
         self.transport
             .request(self.target, class, kind, body, ttl)

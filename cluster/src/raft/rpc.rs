@@ -16,6 +16,8 @@ pub const KIND_TRANSFER: u8 = 4;
 pub const KIND_SNAPSHOT_BEGIN: u8 = 5;
 pub const KIND_SNAPSHOT_CHUNK: u8 = 6;
 pub const KIND_SNAPSHOT_END: u8 = 7;
+/// Of a node, without an envelope: see [`super::heartbeat`].
+pub const KIND_HEARTBEAT: u8 = 8;
 
 #[derive(Serialize, Deserialize)]
 struct AppendHead {

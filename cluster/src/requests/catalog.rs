@@ -138,14 +138,14 @@ impl Request for ReadAudit {
                 if !replica {
                     service.admin()?.up_to_date().await?;
                 }
-                group.shared
+                group.shared.clone()
             }
             shard => {
                 let handle = service.led(shard)?;
                 if !replica {
                     barrier(&handle).await?;
                 }
-                handle.group.shared
+                handle.group.shared.clone()
             }
         };
         let rows = service.scan(move || match ask {

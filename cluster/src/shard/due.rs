@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 use actors::device::Command;
@@ -10,7 +11,7 @@ use actors::rules::RuleAsk;
 use actors::time::{Steps, Timestamp};
 
 use super::{packs, rows};
-use crate::raft::machine::GroupShared;
+use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::keys::{self, DueKind, KeyRange, Space};
 use crate::storage::StateView;
 
@@ -21,12 +22,27 @@ const RULES_SWEEP_MAX: usize = 4_096;
 /// Telemetry rows looked at per device and sweep.
 const TRIM_ROWS_MAX: usize = 10_000;
 
+/// How far a shard in which nothing changes looks ahead.
+const AHEAD_MS: u64 = 60_000;
+
+/// What a device is told when its row is due; telemetry's row says when its oldest message came.
+const TOLD: [(DueKind, Command); 4] = [
+    (DueKind::SessionExpiry, Command::ExpireSession),
+    (DueKind::Will, Command::PublishWill),
+    (DueKind::Messages, Command::TendMessages),
+    (DueKind::Rules, Command::Rules(RuleAsk::Tend)),
+];
+
 /// Looks into the due index again and again. What is found there and does not go, because its device
 /// has nothing to end yet, does not stand before the others: each sweep goes on where the last one ended.
 #[derive(Default)]
 pub struct Sweeps {
     /// Per kind: the row looked at last, if there were more behind it.
     last: BTreeMap<u8, Vec<u8>>,
+    /// The applied index at the last sweep.
+    applied: u64,
+    /// Nothing is due in this time, unless more is applied.
+    calm: Option<Range<Timestamp>>,
 }
 
 /// Now, and where the clock was corrected before.
@@ -47,20 +63,16 @@ impl Sweeps {
         moment: Moment,
         telemetry_age_max: Duration,
     ) -> io::Result<Vec<(DeviceKey, Command)>> {
-        let (space, view) = shared.pinned()?;
-        let now = moment.now;
+        let (now, applied) = (moment.now, shared.with_meta(GroupMeta::applied_index));
+        let is_unchanged = std::mem::replace(&mut self.applied, applied) == applied;
         let mut due = Vec::new();
-        for key in self.due_before(space, &*view, DueKind::SessionExpiry, now)? {
-            due.push((key, Command::ExpireSession));
+        if is_unchanged && self.calm.as_ref().is_some_and(|calm| calm.contains(&now)) {
+            return Ok(due);
         }
-        for key in self.due_before(space, &*view, DueKind::Will, now)? {
-            due.push((key, Command::PublishWill));
-        }
-        for key in self.due_before(space, &*view, DueKind::Messages, now)? {
-            due.push((key, Command::TendMessages));
-        }
-        for key in self.due_before(space, &*view, DueKind::Rules, now)? {
-            due.push((key, Command::Rules(RuleAsk::Tend)));
+        let (space, view) = shared.pinned()?;
+        for (kind, command) in TOLD {
+            let keys = self.due_before(space, &*view, kind, now)?;
+            due.extend(keys.into_iter().map(|key| (key, command.clone())));
         }
         let age_ms = u64::try_from(telemetry_age_max.as_millis()).unwrap_or(u64::MAX);
         for key in self.due_before(space, &*view, DueKind::Telemetry, now.minus_millis(age_ms))? {
@@ -68,7 +80,16 @@ impl Sweeps {
                 due.push((key, command));
             }
         }
+        self.calm = None;
+        if is_unchanged {
+            self.calm = Some(now..next_due(space, &*view, now, age_ms)?);
+        }
         Ok(due)
+    }
+
+    /// Whether nothing was applied between the last two sweeps.
+    pub fn is_calm(&self) -> bool {
+        self.calm.is_some()
     }
 
     fn due_before(
@@ -101,6 +122,20 @@ impl Sweeps {
         self.last.extend(last.map(|last| (kind as u8, last)));
         Ok(found)
     }
+}
+
+/// When the first row is due, or the look ahead ends.
+fn next_due(space: Space, view: &dyn StateView, now: Timestamp, telemetry_age_ms: u64) -> io::Result<Timestamp> {
+    let mut next = now.plus_millis(AHEAD_MS);
+    let kinds = TOLD.map(|(kind, _)| (kind, 0)).into_iter();
+    for (kind, after_ms) in kinds.chain([(DueKind::Telemetry, telemetry_age_ms)]) {
+        let KeyRange { from, to } = space.due_until(kind, next.minus_millis(after_ms));
+        view.scan(&from, &to, &mut |row, _| {
+            next = keys::parse_due(row).map_or(now, |due| next.min(due.at.plus_millis(after_ms)));
+            false
+        })?;
+    }
+    Ok(next)
 }
 
 /// How far a device's telemetry is older than `age_ms`.

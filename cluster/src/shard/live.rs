@@ -25,6 +25,7 @@ pub const WAIT_MAX: Duration = Duration::from_secs(2);
 /// # Errors
 /// `Unknown`: the log cannot be read.
 pub async fn page(group: &Group, query: &LiveQuery) -> Result<LivePage, CallError> {
+    group.admit_reader().await;
     let Some(after) = query.after else {
         return Ok(start(group));
     };

@@ -6,7 +6,7 @@ use std::io;
 use actors::device::{CloseCause, Command};
 use actors::id::{DeviceKey, Gateway};
 
-use crate::raft::machine::GroupShared;
+use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::keys::{self, KeyRange};
 
 /// Devices marked offline per sweep.
@@ -28,6 +28,8 @@ pub enum GatewayLife {
 #[derive(Default)]
 pub struct Presence {
     silent_since_ms: BTreeMap<Gateway, u64>,
+    /// An applied index, and all gateways that held sessions at it.
+    found: Option<(u64, Vec<Gateway>)>,
 }
 
 impl Presence {
@@ -42,8 +44,15 @@ impl Presence {
         grace_ms: u64,
         life: &dyn Fn(Gateway) -> GatewayLife,
     ) -> io::Result<Vec<(DeviceKey, Command)>> {
-        let (space, view) = shared.pinned()?;
+        let applied = shared.with_meta(GroupMeta::applied_index);
         let mut lost = Vec::new();
+        let is_alive = |gateway: &Gateway| life(*gateway) == GatewayLife::Alive;
+        if matches!(&self.found, Some((at, all)) if *at == applied && all.iter().all(is_alive)) {
+            self.silent_since_ms.clear();
+            return Ok(lost);
+        }
+        let (space, view) = shared.pinned()?;
+        let mut found = Vec::new();
         let mut known = BTreeMap::new();
         let KeyRange { mut from, to } = space.gateways();
         for _ in 0..GATEWAYS_MAX {
@@ -53,6 +62,7 @@ impl Presence {
                 false
             })?;
             let Some((gateway, _)) = first else { break };
+            found.push(gateway);
             let KeyRange { from: start, to: end } = space.gateway_of(gateway);
             let over = match life(gateway) {
                 GatewayLife::Alive => false,
@@ -81,6 +91,7 @@ impl Presence {
             from = end;
         }
         self.silent_since_ms = known;
+        self.found = Some((applied, found));
         Ok(lost)
     }
 }

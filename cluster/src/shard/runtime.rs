@@ -10,14 +10,16 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actors::device::Command;
-use actors::id::{DeviceKey, Gateway, NodeId};
+use actors::id::{DeviceKey, Gateway, NodeId, ShardId};
 use actors::level::CurrentLevel;
 use actors::ports::{CallError, Downlink, ReplyTo, Store};
 use actors::shell::{on_this_local_set, HostCounts, HostLimits, HostParts, Rules, ShardHost};
 use actors::time::Clock;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::due;
 use super::journal::{Barrier, ShardJournal};
@@ -27,14 +29,18 @@ use super::rows;
 use super::stages;
 use crate::config::ClusterConfig;
 use crate::fatal::{Fatal, OnFatal};
-use crate::feed;
 use crate::raft::group::{seeded, Group, Role};
 use crate::raft::machine::GroupShared;
+use crate::{feed, grid};
 
-/// How often a runtime looks at what time has brought.
-const TICK: std::time::Duration = std::time::Duration::from_millis(50);
-/// Ticks between looks into the due and gateway indexes.
-const SWEEP_TICKS: u64 = 20;
+/// How often a runtime looks at what time has brought, while something is going on.
+const TICK: Duration = Duration::from_millis(50);
+/// Between a leader's looks into the due and gateway indexes.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// Moments within that time that busy shards are dealt to: a sweep settles, and devices wait meanwhile.
+const SWEEP_TURNS: u32 = 20;
+/// Those for quiet shards, at which the thread is woken anyway.
+const QUIET_SWEEP_TURNS: u32 = 5;
 /// Messages taken from the queue at once.
 const TAKE_MAX: usize = 256;
 /// How long a hand-over may take before this node leads on.
@@ -44,7 +50,7 @@ const TRANSFER_DEADLINE_MS: u64 = 2_000;
 const RECOVERY_PATIENCE_MS: u64 = 1_000;
 
 /// Told every change of a group's role.
-pub type RoleChanged = Arc<dyn Fn(actors::id::ShardId, &Role) + Send + Sync>;
+pub type RoleChanged = Arc<dyn Fn(ShardId, &Role) + Send + Sync>;
 
 /// What a shard's replica can be asked from any thread. A box around each call would cost more than
 /// the room that the few others waste.
@@ -55,7 +61,7 @@ pub enum ShardMsg {
         command: Command,
         reply: ReplyTo,
         /// When it was queued; taken for a sample only.
-        queued: Option<tokio::time::Instant>,
+        queued: Option<Instant>,
     },
     /// Reads that need no single device: run behind everything submitted, at the leader.
     Barrier(Barrier),
@@ -139,6 +145,7 @@ struct Serving {
     journal: Rc<ShardJournal>,
     presence: Presence,
     sweeps: due::Sweeps,
+    sweep_at: Instant,
 }
 
 impl Drop for Serving {
@@ -198,7 +205,8 @@ pub struct Runtime {
     waiting: VecDeque<ShardMsg>,
     hand_over: Option<HandOver>,
     internal: mpsc::UnboundedSender<Internal>,
-    ticks: u64,
+    /// `None` while nothing is going on.
+    tick_at: Option<Instant>,
     route_seconds: metrics::Histogram,
     reported: HostCounts,
 }
@@ -207,6 +215,11 @@ pub struct Runtime {
 pub fn mailbox(group: Group, queue_max: usize) -> (ShardHandle, mpsc::Receiver<ShardMsg>) {
     let (tx, rx) = mpsc::channel(queue_max);
     (ShardHandle { group, tx }, rx)
+}
+
+fn next_sweep(shard: ShardId, is_quiet: bool) -> Instant {
+    let turns = if is_quiet { QUIET_SWEEP_TURNS } else { SWEEP_TURNS };
+    grid::next_at(SWEEP_EVERY, SWEEP_EVERY / turns * (u32::from(shard.0) % turns))
 }
 
 impl Runtime {
@@ -236,20 +249,26 @@ impl Runtime {
             waiting: VecDeque::new(),
             hand_over: None,
             internal,
-            ticks: 0,
+            tick_at: None,
             route_seconds: stages::histogram("route"),
             reported: HostCounts::default(),
         };
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut stop = env.stop.clone();
         let mut taken = Vec::with_capacity(TAKE_MAX);
         loop {
+            let wake_at = runtime.wake_at();
+            if let Some(at) = wake_at.filter(|at| *at != timer.deadline()) {
+                timer.as_mut().reset(at);
+            }
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stopped| *stopped) => break,
                 Some(news) = news.recv() => runtime.on_news(news),
-                _ = tick.tick() => runtime.on_tick().await,
+                () = &mut timer, if wake_at.is_some() => {
+                    runtime.on_tick();
+                    continue;
+                }
                 count = rx.recv_many(&mut taken, TAKE_MAX) => {
                     if count == 0 {
                         break;
@@ -259,9 +278,21 @@ impl Runtime {
                     }
                 }
             }
+            runtime.tick_soon();
         }
         watcher.abort();
         runtime.step_down();
+    }
+
+    fn wake_at(&self) -> Option<Instant> {
+        match &self.lead {
+            Lead::Serving(serving) => Some(self.tick_at.map_or(serving.sweep_at, |at| at.min(serving.sweep_at))),
+            _ => self.tick_at,
+        }
+    }
+
+    fn tick_soon(&mut self) {
+        self.tick_at.get_or_insert_with(|| grid::next(TICK));
     }
 
     fn on_news(&mut self, news: Internal) {
@@ -314,7 +345,7 @@ impl Runtime {
             let ok = group.barrier().await.is_ok() && (!writes_feeds || feed::begin(&group).await);
             if !ok {
                 // A fresh leader refuses proposals until a quorum has answered it once.
-                tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+                tokio::time::sleep(Duration::from_millis(5)).await;
             }
             let _ = internal.send(Internal::BarrierDone { attempt, ok });
         }));
@@ -378,6 +409,7 @@ impl Runtime {
             journal,
             presence: Presence::default(),
             sweeps: due::Sweeps::default(),
+            sweep_at: next_sweep(self.group.shard, false),
         }));
     }
 
@@ -497,23 +529,29 @@ impl Runtime {
         }
     }
 
-    async fn on_tick(&mut self) {
-        self.ticks += 1;
+    fn on_tick(&mut self) {
+        self.tick_at = None;
         self.go_on_with_hand_over();
         if self.group.failure().is_some() {
             let what = format!("shard {} has stopped", self.group.shard);
             (self.env.fatal)(self.group.ended(&what));
         }
         let now_ms = self.env.clock.monotonic_ms();
-        let sweep = (self.ticks + u64::from(self.group.shard.0)).is_multiple_of(SWEEP_TICKS);
-        if !matches!(self.lead, Lead::Serving(_)) {
+        let Lead::Serving(serving) = &self.lead else {
             if self.is_stuck() {
                 self.refuse_waiting();
             }
+            if self.role.leading {
+                self.tick_soon();
+            }
             return;
-        }
+        };
+        let (sweep, before) = (serving.sweep_at <= Instant::now(), serving.host.counts());
         let due = if sweep { self.swept(now_ms) } else { Ok(Vec::new()) };
         let Lead::Serving(serving) = &mut self.lead else { return };
+        if sweep {
+            serving.sweep_at = next_sweep(self.group.shard, serving.sweeps.is_calm());
+        }
         let result = due.and_then(|due| {
             for (key, command) in due {
                 serving.host.deliver(key, command, ReplyTo::nobody())?;
@@ -532,15 +570,17 @@ impl Runtime {
             }
             serving.host.tick(now_ms)
         });
+        let (counts, depth) = (serving.host.counts(), serving.journal.depth());
         if let Err(error) = result {
             let what = format!("shard {}: state cannot be read", self.group.shard);
             (self.env.fatal)(Fatal::of(what, &error));
         }
+        let has_work = counts.outstanding + counts.recovering > 0 || counts.passivations > before.passivations;
+        if has_work || self.hand_over.is_some() {
+            self.tick_soon();
+        }
         if sweep {
-            if let Lead::Serving(serving) = &self.lead {
-                let counts = serving.host.counts();
-                self.report_counts(counts, serving.journal.depth());
-            }
+            self.report_counts(counts, depth);
         }
     }
 

@@ -2,7 +2,7 @@
 //! net that can be cut around a node.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::background::Background;
 use crate::config::{ClusterConfig, FeedLimits, Secret};
 use crate::raft::group::{seeded, Group, Parts, Proposed};
 use crate::raft::machine::GroupShared;
-use crate::raft::rpc;
+use crate::raft::vouches::Timing;
+use crate::raft::{heartbeat, rpc};
 use crate::shard::apply::ShardApply;
 use crate::storage::disk_space::unwatched;
 use crate::transport::tests::harness::{bound, config, eventually, Ledger};
@@ -58,18 +59,26 @@ struct Door {
     group: Mutex<Option<Group>>,
     seeds: AtomicU64,
     snapshots: Arc<AtomicU64>,
+    asked: Arc<AtomicU64>,
 }
 
 impl Handler for Door {
     fn request(&self, from: NodeId, _class: Class, kind: u8, body: Bytes, answer: Answer) {
         let (me, net) = (self.me, self.net.clone());
         let group = self.group.lock().unwrap().clone();
-        let (Some(group), Some((_, body))) = (group, rpc::open_envelope(body)) else {
-            return;
-        };
         if !net.carries(from, me) {
             return;
         }
+        if kind == rpc::KIND_HEARTBEAT {
+            if let Some(answered) = heartbeat::answer(from, &body, |_| group.as_ref()) {
+                answer.send(answered);
+            }
+            return;
+        }
+        self.asked.fetch_add(1, Ordering::Relaxed);
+        let (Some(group), Some((_, body))) = (group, rpc::open_envelope(body)) else {
+            return;
+        };
         if kind == rpc::KIND_SNAPSHOT_END {
             self.snapshots.fetch_add(1, Ordering::Relaxed);
         }
@@ -133,11 +142,17 @@ pub struct Replica {
     pub group: Group,
     /// Snapshots that arrived in whole.
     pub snapshots: Arc<AtomicU64>,
+    /// Messages of the group that arrived.
+    pub asked: Arc<AtomicU64>,
+    /// Whether its node takes its thread for running.
+    pub runs: Arc<AtomicBool>,
     transport: Transport,
+    heartbeat: tokio::task::AbortHandle,
 }
 
 impl Drop for Replica {
     fn drop(&mut self) {
+        self.heartbeat.abort();
         self.transport.shutdown();
     }
 }
@@ -185,6 +200,7 @@ impl Replicas {
         for (id, (listener, at)) in sockets {
             let snapshots = Arc::<AtomicU64>::default();
             let door = Arc::new(Door {
+                asked: Arc::default(),
                 me: id,
                 net: net.clone(),
                 group: Mutex::new(None),
@@ -217,7 +233,12 @@ impl Replicas {
             };
             let group = seeded(id, Group::open(&cluster_config(id), parts)).await.unwrap();
             *door.group.lock().unwrap() = Some(group.clone());
+            let runs = Arc::new(AtomicBool::new(true));
+            let heartbeat = tokio::spawn(keep_beating(transport.clone(), group.clone(), runs.clone()));
             all.push(Replica {
+                asked: door.asked.clone(),
+                runs,
+                heartbeat: heartbeat.abort_handle(),
                 id,
                 log,
                 state,
@@ -292,6 +313,14 @@ impl Replicas {
             self.all.iter().filter(here).all(|r| r.group.applied_index() >= index)
         })
         .await;
+    }
+}
+
+/// As a node does.
+async fn keep_beating(transport: Transport, group: Group, runs: Arc<AtomicBool>) {
+    loop {
+        tokio::time::sleep(Timing::of(&cluster_config(group.node)).beat()).await;
+        heartbeat::beat(&transport, [&group], |_| runs.load(Ordering::Relaxed));
     }
 }
 

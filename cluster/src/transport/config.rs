@@ -26,11 +26,13 @@ pub const FRAME_BYTES_SOFT: usize = 256 << 10;
 /// Deadlines are swept no more often than this.
 pub const SWEEP_EVERY: Duration = Duration::from_millis(10);
 /// On the Control class, a ping is sent after this long without sending anything.
-pub const PING_AFTER_MS: u64 = 200;
+pub const PING_AFTER_MS: u64 = 500;
 /// On the Control class, a peer is lost after this long without hearing anything.
 pub const SILENCE_MS_MAX: u64 = 3_000;
 /// How often the two above are looked at.
-pub const KEEP_ALIVE_TICK: Duration = Duration::from_millis(100);
+pub const KEEP_ALIVE_TICK: Duration = Duration::from_millis(200);
+/// How long what has arrived is given to be read, before a silence counts.
+pub const SECOND_LOOK: Duration = Duration::from_millis(100);
 /// First and longest pause between two attempts to connect.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(1);

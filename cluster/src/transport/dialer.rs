@@ -14,7 +14,9 @@ use tokio::io::AsyncRead;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::config::{BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_TIMEOUT, KEEP_ALIVE_TICK, PING_AFTER_MS, SILENCE_MS_MAX};
+use super::config::{
+    BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_TIMEOUT, KEEP_ALIVE_TICK, PING_AFTER_MS, SECOND_LOOK, SILENCE_MS_MAX,
+};
 use super::connector::ByteStream;
 use super::counters::{add, count};
 use super::frame::{Checker, Direction, FrameReader, ReadError};
@@ -342,7 +344,10 @@ async fn read(
 pub(super) async fn silence(clock: &dyn Clock, heard_ms: &AtomicU64, tick: impl Fn() + Send) {
     let mut suspected = false;
     loop {
-        tokio::time::sleep(KEEP_ALIVE_TICK).await;
+        match suspected {
+            true => tokio::time::sleep(SECOND_LOOK).await,
+            false => crate::grid::sleep(KEEP_ALIVE_TICK).await,
+        }
         tick();
         let silent = clock.monotonic_ms().saturating_sub(heard_ms.load(Relaxed)) > SILENCE_MS_MAX;
         // Twice: when this process stood still, what has arrived meanwhile is read first.

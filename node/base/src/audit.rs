@@ -153,7 +153,7 @@ impl Desk {
     /// Runs for as long as the node does.
     pub async fn keep_writing(self: Arc<Self>, log: Arc<dyn Log>) {
         loop {
-            tokio::time::sleep(LOOK).await;
+            cluster::grid::sleep(LOOK).await;
             self.write(&*log, Instant::now()).await;
         }
     }

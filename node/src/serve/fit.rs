@@ -50,7 +50,7 @@ pub fn watch(control: &Arc<Control>, cluster: &Cluster, gateway: &Arc<Gateway>) 
             note_certificate(&fitness, Reason::Certificate, listeners.as_ref());
             note_certificate(&fitness, Reason::PeerCertificate, peers.as_ref());
             Room::of(&gateway, wanted.load(Ordering::Relaxed)).note(&fitness);
-            tokio::time::sleep(LOOK).await;
+            cluster::grid::sleep(LOOK).await;
         }
     });
 }

@@ -154,7 +154,7 @@ async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, eve
     };
     take_over(control, &cluster, &gateway, &http);
     looking_back::keep(cluster.clone(), metrics, http.clone());
-    let routes = routes::start(control, &cluster);
+    let routes = routes::start(control, &cluster, images.clone());
     control.on_reload(move |config| images.set(&config.artifacts));
     fit::watch(control, &cluster, &gateway);
     announce(&config, &cluster);
@@ -192,6 +192,8 @@ async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, eve
 
 /// How often the resident memory is looked at.
 const MEMORY_LOOK: Duration = Duration::from_millis(200);
+/// The same while less than an eighth is used.
+const AMPLE_MEMORY_LOOK: Duration = Duration::from_secs(1);
 
 /// Looks at the resident memory for as long as the node runs. At seven eighths of what it may be,
 /// idle devices leave memory; at fifteen sixteenths new telemetry is refused until it is less.
@@ -204,13 +206,19 @@ fn watch_memory(cluster: Cluster, control: &Control) {
         metrics::gauge!(names::MEMORY_LIMIT).set(bytes_max as f64);
     });
     actix_rt::spawn(async move {
+        let mut pause = MEMORY_LOOK;
         loop {
-            tokio::time::sleep(MEMORY_LOOK).await;
+            cluster::grid::sleep(pause).await;
             let (bytes_max, resident) = (
                 bound.load(Ordering::Relaxed),
                 node_base::observe::process::resident_bytes(),
             );
             cluster.set_memory_pressure(resident > bytes_max / 8 * 7, resident > bytes_max / 16 * 15);
+            pause = if resident < bytes_max / 8 {
+                AMPLE_MEMORY_LOOK
+            } else {
+                MEMORY_LOOK
+            };
         }
     });
 }

@@ -5,4 +5,5 @@ mod cuts;
 mod group;
 mod log;
 mod membership;
+mod rest;
 mod suite;

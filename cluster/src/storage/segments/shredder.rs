@@ -16,7 +16,7 @@ use crate::storage::file::sync_dir;
 
 /// Where they are, below the log's directory.
 pub const SPENT: &str = "spent";
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// 200 MB a second, more than a log takes in.
 const STEP_BYTES: u64 = 1 << 20;
 const STEP_EVERY: Duration = Duration::from_millis(5);

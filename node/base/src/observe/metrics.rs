@@ -64,6 +64,8 @@ metrics_table! {
         "Term of the shard's group.";
     RAFT_APPLIED Gauge "holdfast_raft_applied" ["shard"] "entries"
         "Index this node has applied. NaN once its replica has moved away.";
+    RAFT_RESTING Gauge "holdfast_raft_resting" [] "replicas"
+        "Replicas of this node without heartbeats and timers of their own, because those between the nodes vouch for them.";
     RAFT_ELECTIONS Counter "holdfast_raft_elections_total" ["shard"] "elections"
         "Times this node became the leader of the shard.";
     BATCH_ITEMS Histogram "holdfast_batch_items" [] "items"

@@ -1,0 +1,57 @@
+//! Moments that the periodic tasks of one thread share. Waking a thread costs more than most of them do, so they
+//! wake it together.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep};
+
+thread_local! {
+    static ORIGIN: Instant = Instant::now();
+}
+
+/// The next multiple of `period`: later than now, by `period` at most.
+pub fn next(period: Duration) -> Instant {
+    next_at(period, Duration::ZERO)
+}
+
+/// The next moment that lies `offset` behind a multiple of `period`.
+pub fn next_at(period: Duration, offset: Duration) -> Instant {
+    let first = ORIGIN.with(|origin| *origin) + offset;
+    match Instant::now().checked_duration_since(first) {
+        Some(passed) => first + passed - rest(passed, period) + period,
+        None => first,
+    }
+}
+
+/// Sleeps until [`next`].
+pub fn sleep(period: Duration) -> Sleep {
+    tokio::time::sleep_until(next(period))
+}
+
+fn rest(whole: Duration, part: Duration) -> Duration {
+    Duration::from_nanos_u128(whole.as_nanos() % part.as_nanos().max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn whoever_begins_later_is_woken_with_the_others() {
+        let hour = Duration::from_secs(3600);
+        let first = next(hour);
+        sleep(Duration::from_millis(2)).await;
+        assert_eq!(next(hour), first);
+        assert_eq!(next(2 * hour), first + hour);
+        assert_eq!(next_at(hour, hour / 2), first - hour / 2);
+    }
+
+    #[tokio::test]
+    async fn a_moment_comes_once() {
+        let period = Duration::from_millis(3);
+        let first = next(period);
+        tokio::time::sleep_until(first).await;
+        assert!(next(period) > first);
+        assert_eq!(rest(next(period) - first, period), Duration::ZERO);
+    }
+}

@@ -1,0 +1,44 @@
+//! The node's heartbeat: vouches to its peers for the groups that it leads, and says which of its replicas may
+//! stand for election.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::level::Level;
+use actors::shell::supervisor::{StopSignal, TaskError};
+
+use super::peers::Peers;
+use crate::grid;
+use crate::raft::heartbeat;
+use crate::transport::Transport;
+
+pub struct Heartbeat {
+    pub peers: Arc<Peers>,
+    pub transport: Transport,
+    pub interval: Duration,
+}
+
+impl Heartbeat {
+    /// # Errors
+    /// Never; the signature is that of a supervised task.
+    pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
+        loop {
+            tokio::select! {
+                () = stop.stopped() => return Ok(()),
+                () = grid::sleep(self.interval) => self.beat(),
+            }
+        }
+    }
+
+    fn beat(&self) {
+        let (peers, groups) = (&self.peers, self.peers.groups());
+        let is_patient = peers.lag.is_patient();
+        for group in &groups {
+            let leader = || group.role().leader.filter(|leader| *leader != peers.me.node);
+            group.stand_for_election(!(is_patient && leader().is_some_and(|leader| peers.is_connected(leader))));
+        }
+        if peers.router.level.get() >= Level::HEARTBEAT {
+            heartbeat::beat(&self.transport, &groups, peers.lag.running());
+        }
+    }
+}
