@@ -19,6 +19,7 @@ mod methods;
 mod mosquitto;
 mod overload;
 mod questions;
+mod quiet;
 mod recorded;
 mod report;
 mod restart;
@@ -70,12 +71,14 @@ pub enum Section {
     /// What TLS costs: connects a second and CPU per connect, with sessions resumed and without,
     /// beside Mosquitto; QoS 1 throughput over TLS and plain
     Tls,
+    /// CPU and memory of an idle node, and what a message costs that comes alone
+    Quiet,
 }
 
 /// Measure speed, memory, failover and restart on this machine
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast bench\n  holdfast bench --section ingest --repetitions 5 --output json\n  holdfast bench --section restart --restart-devices 200000 --restart-bytes 5GB\n  holdfast bench --section scale --scale-devices 1000000 --scale-connected 18000\n\nTakes about fifteen minutes with the defaults. Mosquitto is measured where /usr/sbin/mosquitto is installed."
+    after_help = "Example:\n  holdfast bench\n  holdfast bench --section ingest --repetitions 5 --output json\n  holdfast bench --section restart --restart-devices 200000 --restart-bytes 5GB\n  holdfast bench --section scale --scale-devices 1000000 --scale-connected 18000\n\nTakes about twenty minutes with the defaults. Mosquitto is measured where /usr/sbin/mosquitto is installed."
 )]
 pub struct BenchArgs {
     /// What to measure; may be given several times [default: all but scale]
@@ -254,6 +257,9 @@ fn sections(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> Res
     if args.wants(Section::Tls) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         tls::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.wants(Section::Quiet) {
+        quiet::measure(args, report, interrupt)?;
     }
     Ok(())
 }

@@ -116,6 +116,8 @@ pub struct LocalCluster {
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     pub nodes: u16,
+    /// `None`: as many as a local cluster has.
+    pub shards: Option<u16>,
     /// Leave the directory behind.
     pub keep: bool,
     /// Where to make the directory; `None`: where temporary files belong.
@@ -153,7 +155,10 @@ impl LocalCluster {
             interrupt: interrupt.clone(),
         };
         let (nodes, base) = (nodes.to_string(), base.to_string());
-        cluster.command(&["cluster", "up", "--nodes", &nodes, "--base-port", &base, "--detach"])?;
+        let mut arguments = vec!["cluster", "up", "--nodes", &nodes, "--base-port", &base, "--detach"];
+        let shards = plan.shards.map(|shards| shards.to_string());
+        arguments.extend(shards.iter().flat_map(|shards| ["--shards", shards]));
+        cluster.command(&arguments)?;
         cluster.reload()?;
         Ok(cluster)
     }

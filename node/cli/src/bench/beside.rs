@@ -15,7 +15,7 @@ pub const TARGETS: [Targets; 2] = [
     Targets {
         window: 1,
         throughput_min: 0.4,
-        cpu_max: 4.0,
+        cpu_max: 1.7,
     },
     Targets {
         window: 16,
@@ -69,7 +69,7 @@ mod tests {
             (row["name"].clone(), row["median"].clone(), row["target"].clone())
         };
         let throughput = ("both: throughput, of Mosquitto's", 0.5, "at least 0.4: met");
-        let cpu = ("both: server CPU, of Mosquitto's", 5.0, "at most 4: not met");
+        let cpu = ("both: server CPU, of Mosquitto's", 5.0, "at most 1.7: not met");
         for (at, (name, median, target)) in [throughput, cpu].into_iter().enumerate() {
             assert_eq!(row(at), (json!(name), json!(median), json!(target)));
         }

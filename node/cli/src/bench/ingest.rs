@@ -29,7 +29,18 @@ pub(super) struct Server<'a> {
     pub cluster: Option<&'a LocalCluster>,
 }
 
-impl Server<'_> {
+impl<'a> Server<'a> {
+    /// Without TLS.
+    pub fn of(cluster: &'a LocalCluster) -> Result<Self, HarnessError> {
+        Ok(Self {
+            who: Who::Holdfast,
+            endpoints: cluster.mqtt(),
+            secure: None,
+            processes: cluster.processes()?,
+            cluster: Some(cluster),
+        })
+    }
+
     pub fn cpu_time(&self) -> Duration {
         self.processes.iter().filter_map(Process::cpu_time).sum()
     }
@@ -83,13 +94,7 @@ pub fn measure(
             None
         }
     };
-    let mut servers = vec![Server {
-        who: Who::Holdfast,
-        endpoints: cluster.mqtt(),
-        secure: None,
-        processes: cluster.processes()?,
-        cluster: Some(cluster),
-    }];
+    let mut servers = vec![Server::of(cluster)?];
     servers.extend(mosquitto.as_ref().map(|mosquitto| Server {
         who: Who::Mosquitto,
         endpoints: vec![mosquitto.address],

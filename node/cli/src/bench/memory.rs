@@ -23,7 +23,7 @@ const PASSIVATE_DEADLINE: Duration = Duration::from_secs(60);
 /// Connections and devices that warm up pools and buffers before the first reading.
 const WARM_UP_DEVICES: u32 = 100;
 /// The target of an idle connection: session, actor and buffers.
-const CONNECTION_BYTES_MAX: f64 = 12_000.0;
+const CONNECTION_BYTES_MAX: f64 = 8_000.0;
 
 pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> Result<(), HarnessError> {
     note(&format!("memory: {} idle connections", args.idle_connections));
