@@ -44,6 +44,7 @@ fn leaders_that_stop_or_die_at_rest_are_replaced_unasked() {
     rest_among(&cluster, &cluster.ids());
 
     let work = Workload::start(&cluster, Plan::busy("rest"));
+    work.acknowledge(1_000);
     work.every_shard_acknowledges();
     work.finish_and_judge(&cluster);
     cluster.digests_agree(DEADLINE);
