@@ -39,6 +39,15 @@ impl Sums {
         }
     }
 
+    /// The same value so many times; `None`: never.
+    pub fn repeated(at: Timestamp, value: f64, count: u64) -> Option<Self> {
+        (count > 0).then(|| Self {
+            count,
+            previous: (count > 1).then_some(value),
+            ..Self::of(at, value)
+        })
+    }
+
     /// A value that came after the others.
     pub fn add(&mut self, at: Timestamp, value: f64) {
         *self = self.and(&Self::of(at, value));
@@ -80,8 +89,15 @@ impl Sums {
         }
     }
 
+    /// That of whole numbers is whole, in whichever order they came.
     pub fn sum(&self) -> f64 {
-        self.avg * self.count as f64
+        let sum = self.avg * self.count as f64;
+        let is_whole = (sum - sum.round()).abs() < sum.abs().min(1e6) * 1e-12;
+        if is_whole {
+            sum.round()
+        } else {
+            sum
+        }
     }
 
     /// Of all of them, not estimated from a part.
@@ -104,6 +120,14 @@ mod tests {
         let each = (1u64..).zip(values);
         let each = each.map(|(at, value)| Sums::of(Timestamp(at * 1000), *value));
         each.reduce(|before, next| before.and(&next))
+    }
+
+    #[test]
+    fn whole_numbers_have_a_whole_sum() {
+        for count in 1..200 {
+            let values: Vec<f64> = (0..count).map(|at| f64::from(at % 3 == 1)).collect();
+            assert_eq!(all(&values).map(|sums| sums.sum()), Some(values.iter().sum()));
+        }
     }
 
     #[test]

@@ -15,6 +15,8 @@ use serde_json::{json, Value};
 
 #[path = "alarms/groups.rs"]
 mod groups;
+#[path = "alarms/jobs.rs"]
+mod jobs;
 
 const SEC: u64 = 1_000;
 const MIN: u64 = 60 * SEC;
@@ -400,6 +402,31 @@ fn sessions_and_twins_are_looked_at_too() {
 }
 
 #[test]
+fn a_time_too_far_ahead_is_counted_and_not_believed() {
+    let rule = json!({ "time": "device", "early": "1m", "window": { "tumbling": "1m" }, "raise": "max(body.t) > 80" });
+    let mut story = Story::of("hot", rule);
+    story.tell("", json!({ "t": 99 }), Some(Timestamp(START + 2 * MIN)));
+    let head = story.state.rules.as_deref().unwrap().all[0].head;
+    assert_eq!((u64::from(head.untimely), head.newest), (1 << 32, Some(story.now)));
+}
+
+#[test]
+fn a_rule_that_never_decides_anything_is_noticed() {
+    for window in [
+        json!({ "raise": "body.t > 80" }),
+        json!({ "raise": "max(body.t) > 80", "window": { "last": 2 } }),
+    ] {
+        let mut story = Story::of("hot", window);
+        story.tell("", json!({ "t": "99" }), None);
+        story.tell("", json!({ "temperature": 99 }), None);
+        assert_eq!(story.rules.all[0].doubts.undecided(), Some(2));
+        story.heat(20.0);
+        story.heat(20.0);
+        assert_eq!(story.rules.all[0].doubts.undecided(), None);
+    }
+}
+
+#[test]
 fn a_device_that_was_away_replays_its_own_time() {
     let rule = json!({ "time": "device", "late": "1m", "window": { "tumbling": "10m" }, "raise": "max(body.t) > 80" });
     let mut story = Story::of("hot", rule);
@@ -417,7 +444,7 @@ fn a_device_that_was_away_replays_its_own_time() {
     assert_eq!(story.changes(), ["raised"]);
     tell(&mut story, 1, 99.0);
     let track = &story.state.rules.as_deref().unwrap().all[0];
-    assert_eq!(track.head.late, 1);
+    assert_eq!(track.head.untimely.late, 1);
     // What comes no more ends its windows as well.
     story.wait(10 * MIN);
     assert_eq!(story.changes(), ["cleared"]);

@@ -7,15 +7,19 @@ import email
 import email.policy
 import json
 import queue
+import re
 import sys
 import threading
 import time
+import urllib.request
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+import paho.mqtt.client as mqtt
 from aiosmtpd.controller import Controller
-from back_end import ask, eventually, http, register, send
+from back_end import CLUSTER, ask, eventually, http, register, send
+from paho.mqtt.enums import CallbackAPIVersion
 from routes import NAME, Hook, destination, free_port, pager
 
 
@@ -113,6 +117,115 @@ def crossings() -> None:
     print(f"{expected} notices, {sum(hook.seen.values()) - expected} of them came again")
 
 
+def jobs_of(name: str) -> list[Any]:
+    """Those that a rule has made; none while they cannot be told."""
+    status, page = http("GET", "/api/v1/jobs?limit=1000")
+    return [job for job in page["items"] if job["by"] == f"rule:{name}"] if status == 200 else []
+
+
+def tag(device: str, **tags: Any) -> None:
+    """Sets them."""
+    status, told = http("PATCH", f"/api/v1/devices/{device}/twin", json.dumps({"tags": tags}).encode())
+    assert status == 200, told
+
+
+def jobs() -> None:
+    """Alarms of devices and of a site become jobs while every node dies once: each alarm is one share, and many devices
+    are in one job."""
+    devices = [register(f"{NAME}-{number}") for number in range(40)]
+    for number, device in enumerate(devices):
+        tag(device, site="o'north" if number < 5 else 7)
+    work = {"do": {"message": {"body": "cool down"}}}
+    assert (
+        "leave out where" in rule("hot", {"raise": "true", "then": [{"job": {**work, "where": "true"}}]}, 400)["detail"]
+    )
+    status, token = http("POST", "/api/v1/tokens", b'{"name": "twins", "role": "operator", "scopes": ["twins:write"]}')
+    assert status == 201, token
+    hot = {"raise": "body.t > 80", "then": [{"job": work, "wait": "1s"}]}
+    status, told = http(
+        "PUT", "/api/v1/rules/hot", json.dumps(hot).encode(), 1, {"Authorization": "Bearer " + token["token"]}
+    )
+    assert status == 403 and "messages:write" in told["detail"], told
+    rule("hot", hot)
+    valves = {"job": {"do": {"desired": {"valve": "open"}}, "done_when": "true"}, "wait": "0s"}
+    rule("site", {"per": "tags.site", "window": {"tumbling": "10s"}, "raise": "max(body.t) > 80", "then": [valves]})
+    rounds = 3
+    for node in range(1, rounds + 1):
+        for number, device in enumerate(devices):
+            send(device, b'{"t": 20}')
+            send(device, b'{"t": 90}')
+            if number == len(devices) // 2:
+                ask(f"kill {node}")
+        ask(f"start {node}")
+
+    def shares(name: str) -> int:
+        return sum(job["addressed"] for job in jobs_of(name))
+
+    def stays_hot() -> bool:
+        for device in (devices[0], devices[-1]):
+            send(device, b'{"t": 90}')
+        return shares("site") >= len(devices)
+
+    eventually("each site has its job", stays_hot)
+    eventually("each alarm has its share", lambda: shares("hot") >= rounds * len(devices))
+    eventually("nothing is owed any more", lambda: http("GET", "/api/v1/deliveries")[1].get("items") == [])
+
+    def has_all(device: str) -> bool:
+        messages = http("GET", f"/api/v1/devices/{device}/messages")[1].get("items", [])
+        return len(messages) == rounds and http("GET", f"/api/v1/devices/{device}/twin")[1]["versions"]["desired"] == 1
+
+    eventually("each device has got all of it once", lambda: all(map(has_all, devices)))
+    assert shares("hot") == rounds * len(devices) and len(jobs_of("hot")) < len(devices), jobs_of("hot")
+    assert sorted(job["addressed"] for job in jobs_of("site")) == [5, 35], jobs_of("site")
+    assert "rule:hot" in json.dumps(http("GET", "/api/v1/audit?limit=1000")[1])
+
+
+def called() -> None:
+    """Alarms come while their device is away. Once it is back, each of them calls its method once."""
+    device = register(f"{NAME}-a")
+    rule("hot", {"raise": "body.t > 80", "then": [{"method": {"name": "stop"}}]})
+    rounds = 3
+    for t in (90, 20) * rounds:
+        send(device, json.dumps({"t": t}).encode())
+    calls: list[str] = []
+
+    def answer(client: mqtt.Client, _: Any, message: mqtt.MQTTMessage) -> None:
+        calls.append(message.topic)
+        client.publish(f"devices/{device}/methods/res/{message.topic.rsplit('/', 1)[1]}", '{"status": 200}')
+
+    client = mqtt.Client(CallbackAPIVersion.VERSION2, client_id=device)
+    client.on_message = answer
+    host, port = CLUSTER["nodes"][1]["mqtt"].split(":")
+    client.connect(host, int(port))
+    client.loop_start()
+
+    def failed() -> bool:
+        texts = (urllib.request.urlopen(f"http://{node['http']}/metrics").read().decode() for node in CLUSTER["nodes"])
+        return any(re.search(r'holdfast_notices_total\{outcome="failed"\} [1-9]', text) for text in texts)
+
+    eventually("a call finds no subscription", failed)
+    client.subscribe(f"devices/{device}/methods/#")
+    eventually("nothing is owed any more", lambda: http("GET", "/api/v1/deliveries")[1]["items"] == [])
+    client.loop_stop()
+    assert len(calls) == rounds, calls
+
+
+def sudden() -> None:
+    """A message that follows the answer to a rule is judged by it, and its alarm outlasts the death of all nodes."""
+    devices = [register(f"{NAME}-{number}") for number in range(12)]
+    for number, device in enumerate(devices):
+        rule(f"hot-{number}", {"where": f"id = '{device}'", "raise": "body.t > 80"})
+        send(device, b'{"t": 90}')
+    for step in ("kill", "start"):
+        for node in (1, 2, 3):
+            ask(f"{step} {node}")
+    for device in devices:
+        send(device, b'{"t": 91}')
+    eventually("every shard answers", lambda: http("GET", "/api/v1/alarms")[0] == 200)
+    assert sorted(alarm["values"]["body.t"] for alarm in alarms("")) == [90] * len(devices), alarms("")
+    assert alarms("state=cleared") == []
+
+
 class Mails:
     """A mail server that keeps what it gets."""
 
@@ -178,10 +291,7 @@ def groups() -> None:
     for site, all_t in sites.items():
         of[site] = [register(f"{NAME}-{site}-{number}") for number in range(len(all_t))]
         for device in of[site]:
-            status, told = http(
-                "PATCH", f"/api/v1/devices/{device}/twin", json.dumps({"tags": {"site": site}}).encode()
-            )
-            assert status == 200, told
+            tag(device, site=site)
     rule(
         "warm-site",
         {
@@ -214,6 +324,9 @@ def groups() -> None:
         ask("start 1")
         assert (hook.notices[1]["group"], hook.notices[1]["change"]) == ("north", "cleared"), hook.notices
         assert alarms("") == []
+        status, told = http("POST", "/api/v1/rules/warm-site/test?from=-1h")
+        assert status == 200 and told["groups"] == 2, told
+        assert [(item["group"], item["device"]) for item in told["items"]] == [("north", first["device"])], told
         del heat["south"]
         found = eventually("a silent site is noticed", lambda: alarms("rule=quiet-site"))
         assert [(alarm["group"], alarm["values"]) for alarm in found] == [("south", {"share(silent)": 1})], found
@@ -276,6 +389,9 @@ def tried() -> None:
 
 SCENARIOS: dict[str, Callable[[], None]] = {
     "crossings": crossings,
+    "jobs": jobs,
+    "called": called,
+    "sudden": sudden,
     "silence": silence,
     "groups": groups,
     "refused": refused,

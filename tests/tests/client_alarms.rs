@@ -16,6 +16,21 @@ fn each_crossing_is_one_alarm_whoever_dies() {
 }
 
 #[test]
+fn each_alarm_is_one_share_of_a_job_whoever_dies() {
+    play("jobs");
+}
+
+#[test]
+fn a_rule_holds_from_its_answer_on_and_after_everybody_died() {
+    play("sudden");
+}
+
+#[test]
+fn a_method_is_called_once_when_its_device_is_back() {
+    play("called");
+}
+
+#[test]
 fn silence_is_told_in_one_mail() {
     play("silence");
 }

@@ -86,7 +86,8 @@ impl Aggregate {
                     .map_or(Value::Null, |before| Value::Bool(before != sums.last))
             }
             Sum => Some(sums.sum()),
-            Avg | Share => Some(sums.avg),
+            Avg => Some(sums.avg),
+            Share => Some(sums.sum() / sums.count as f64),
             Min => Some(sums.min),
             Max => Some(sums.max),
             First => Some(sums.first),

@@ -51,54 +51,81 @@ impl Members {
     }
 }
 
-/// A JSON text; of an object only these members, unless all are wanted.
-///
-/// # Errors
-/// It is no JSON.
-pub fn pick(members: Option<&[String]>, json: &[u8]) -> Result<Json, serde_json::Error> {
-    let is_object = json.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
-    let Some(members) = members.filter(|_| is_object) else {
-        return serde_json::from_slice(json);
-    };
-    picked(members, json)
+/// So many members of a message's body are kept without allocating.
+const FEW: usize = 4;
+
+/// What was read of a message's body.
+#[derive(Debug)]
+pub enum Body {
+    /// Values of the wanted members, in their order.
+    Few([Json; FEW]),
+    Document(Json),
 }
 
-fn picked(members: &[String], json: &[u8]) -> Result<Json, serde_json::Error> {
-    let mut reader = serde_json::Deserializer::from_slice(json);
-    let picked = Picked(members).deserialize(&mut reader)?;
-    reader.end().map(|()| picked)
-}
+impl Body {
+    /// Of an object only these members, unless all are wanted. What is no JSON is NULL.
+    pub fn read(members: Option<&[String]>, json: &[u8]) -> Self {
+        let is_object = json.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
+        match members.filter(|_| is_object) {
+            None => Self::Document(serde_json::from_slice(json).unwrap_or_default()),
+            Some(members) if members.len() > FEW => Self::Document(picked(members, json).unwrap_or_default()),
+            Some(members) => {
+                let mut values = [const { Json::Null }; FEW];
+                match each(members, json, |at, value| values[at] = value) {
+                    Ok(()) => Self::Few(values),
+                    Err(_) => Self::Document(Json::Null),
+                }
+            }
+        }
+    }
 
-struct Picked<'a>(&'a [String]);
-
-impl<'de> DeserializeSeed<'de> for Picked<'_> {
-    type Value = Json;
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Json, D::Error> {
-        from.deserialize_map(self)
+    /// What stands under `steps`; `members` are those with which it was read.
+    pub fn get(&self, members: Option<&[String]>, steps: &[String]) -> Option<&Json> {
+        let (json, steps) = match self {
+            Self::Document(json) => (json, steps),
+            Self::Few(values) => {
+                let (first, rest) = steps.split_first()?;
+                (&values[members?.iter().position(|known| known == first)?], rest)
+            }
+        };
+        steps.iter().try_fold(json, |json, step| json.get(step))
     }
 }
 
-impl<'de> Visitor<'de> for Picked<'_> {
-    type Value = Json;
+fn picked(members: &[String], json: &[u8]) -> Result<Json, serde_json::Error> {
+    let mut picked = Map::new();
+    each(members, json, |at, value| {
+        drop(picked.insert(members[at].clone(), value))
+    })?;
+    Ok(Json::Object(picked))
+}
+
+/// Hands over the value of each wanted member of an object, with its place among them.
+fn each(members: &[String], json: &[u8], keep: impl FnMut(usize, Json)) -> Result<(), serde_json::Error> {
+    let mut reader = serde_json::Deserializer::from_slice(json);
+    reader.deserialize_map(Picked(members, keep))?;
+    reader.end()
+}
+
+struct Picked<'a, F>(&'a [String], F);
+
+impl<'de, F: FnMut(usize, Json)> Visitor<'de> for Picked<'_, F> {
+    type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a document of a twin")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Json, A::Error> {
-        let mut picked = Map::new();
+    fn visit_map<A: MapAccess<'de>>(mut self, mut members: A) -> Result<(), A::Error> {
         while let Some(at) = members.next_key_seed(Known(self.0))? {
             match at {
-                Some(at) => {
-                    picked.insert(self.0[at].clone(), members.next_value()?);
-                }
+                Some(at) => (self.1)(at, members.next_value()?),
                 None => {
                     members.next_value::<IgnoredAny>()?;
                 }
             }
         }
-        Ok(Json::Object(picked))
+        Ok(())
     }
 }
 

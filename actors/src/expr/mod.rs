@@ -30,7 +30,7 @@ pub use aggregate::Aggregate;
 pub use clue::Clue;
 pub use device::{value_of, DeviceFacts};
 pub use formula::Gathered;
-pub use members::{pick, Members};
+pub use members::{Body, Members};
 pub use names::{Name, Root, Words};
 pub use number::Number;
 pub use prints::Print;

@@ -109,7 +109,7 @@ impl Root {
         !matches!(self, Self::Event | Self::Table | Self::Let)
     }
 
-    pub(super) fn is_document(self) -> bool {
+    pub(crate) fn is_document(self) -> bool {
         matches!(self, Self::Tags | Self::Desired | Self::Reported)
     }
 

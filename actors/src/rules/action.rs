@@ -1,9 +1,10 @@
 //! What a rule does once it has raised an alarm, and once that is over.
 
 use serde::Deserialize;
-use serde_json::Value as Json;
+use serde_json::{Map, Value as Json};
 
 use super::given::{between, DAY_MS};
+use crate::audit::digest;
 use crate::device::jobs::{Window, Zone};
 use crate::device::{
     check_message, check_section_write, Command, Message, Origin, Policy, Precondition, Section, SectionWrite, Status,
@@ -18,6 +19,11 @@ const TEXT_BYTES_MAX: usize = 8 * 1024;
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// Mails are gathered for so long unless a rule says otherwise.
 const MAIL_WAIT_MS: u64 = 30_000;
+/// … and devices for a job.
+const JOB_WAIT_MS: u64 = 5_000;
+/// Begins [`super::Owed::to`] of a job. Digits of what the job says follow, so that it outlasts other changes of its rule.
+pub(super) const JOB: &str = "job/";
+const JOB_DIGITS: usize = 16;
 
 #[derive(Clone, Debug)]
 pub enum Action {
@@ -52,11 +58,16 @@ pub enum Way {
         payload: String,
         timeout_ms: u64,
     },
+    /// Into a job: the keys of a job's file as JSON, which are read where jobs are.
+    Job(String),
 }
 
 impl Way {
     /// The kind of a destination and its name, as [`super::Owed::to`] has them.
     pub fn to(&self) -> String {
+        if let Self::Job(text) = self {
+            return format!("{JOB}{}", &digest(text.as_bytes())[..JOB_DIGITS]);
+        }
         let known = self.destination();
         known.map(|(kind, name)| format!("{kind}/{name}")).unwrap_or_default()
     }
@@ -68,7 +79,7 @@ impl Way {
             Self::Email(name) => Some(("email", name)),
             Self::Mqtt(name) => Some(("mqtt", name)),
             Self::Kafka(name) => Some(("kafka", name)),
-            Self::Method { .. } => None,
+            Self::Method { .. } | Self::Job(_) => None,
         }
     }
 }
@@ -84,6 +95,7 @@ pub(super) struct Given {
     twin: Option<TwinGiven>,
     message: Option<MessageGiven>,
     method: Option<MethodGiven>,
+    job: Option<Map<String, Json>>,
     disable: Option<bool>,
     wait: Option<String>,
     quiet: Option<QuietGiven>,
@@ -127,14 +139,14 @@ struct QuietGiven {
     zone: Option<String>,
 }
 
-const KNOWN: &str = "webhook, email, mqtt, kafka, twin, message, method or disable";
+const KNOWN: &str = "webhook, email, mqtt, kafka, twin, message, method, job or disable";
+const ONLY_FOR_TOLD: &str = "wait, quiet, subject and text are for those who are told something; a job may wait";
 
 impl Given {
-    /// Whether it is for others than the device.
-    pub fn tells_others(&self) -> bool {
-        [&self.webhook, &self.email, &self.mqtt, &self.kafka]
-            .into_iter()
-            .any(Option::is_some)
+    /// Whether it needs no device of its own, which a group has not.
+    pub fn suits_groups(&self) -> bool {
+        let destinations = [&self.webhook, &self.email, &self.mqtt, &self.kafka];
+        self.job.is_some() || destinations.into_iter().any(Option::is_some)
     }
 
     /// # Errors
@@ -146,6 +158,7 @@ impl Given {
             self.mqtt.map(Way::Mqtt),
             self.kafka.map(Way::Kafka),
             self.method.map(method).transpose()?,
+            self.job.map(|job| Way::Job(Json::Object(job).to_string())),
         ];
         let deeds = [
             self.twin.map(twin).transpose()?,
@@ -154,17 +167,19 @@ impl Given {
         ];
         let mut ways = notices.into_iter().flatten();
         let mut deeds = deeds.into_iter().flatten();
-        let has_more = self.wait.is_some() || self.quiet.is_some() || self.subject.is_some() || self.text.is_some();
+        let is_for_people = self.quiet.is_some() || self.subject.is_some() || self.text.is_some();
+        let has_more = is_for_people || self.wait.is_some();
         match (ways.next(), deeds.next(), ways.next(), deeds.next()) {
-            (None, Some(_), None, None) if has_more => {
-                Err("wait, quiet, subject and text are for those who are told something".to_owned())
-            }
+            (None, Some(_), None, None) if has_more => Err(ONLY_FOR_TOLD.to_owned()),
             (None, Some(deed), None, None) => Ok(Action::Do(Box::new(deed))),
             (Some(way), None, None, None) => {
-                let is_told = way.destination().is_some();
-                if has_more && !is_told {
-                    return Err("wait, quiet, subject and text are for those who are told something".to_owned());
-                }
+                let wait_ms = match way {
+                    Way::Method { .. } if has_more => return Err(ONLY_FOR_TOLD.to_owned()),
+                    Way::Job(_) if is_for_people => return Err(ONLY_FOR_TOLD.to_owned()),
+                    Way::Job(_) => JOB_WAIT_MS,
+                    Way::Email(_) => MAIL_WAIT_MS,
+                    _ => 0,
+                };
                 for (name, text, max) in [
                     ("subject", &self.subject, SUBJECT_BYTES_MAX),
                     ("text", &self.text, TEXT_BYTES_MAX),
@@ -179,7 +194,7 @@ impl Given {
                 }
                 let wait = self.wait.map(|text| between("wait", &text, 0, DAY_MS)).transpose()?;
                 Ok(Action::Notice(Box::new(Notice {
-                    wait_ms: wait.unwrap_or(if is_mail { MAIL_WAIT_MS } else { 0 }),
+                    wait_ms: wait.unwrap_or(wait_ms),
                     quiet: self.quiet.map(quiet).transpose()?,
                     subject: self.subject,
                     text: self.text,

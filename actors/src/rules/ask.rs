@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::group::GroupVerdict;
 use super::judge::Judge;
-use super::verdict::Verdict;
 use super::{Change, Memo, Rules, Settled};
 use crate::device::{DeviceState, Event, Policy, Refusal};
 use crate::id::DeviceKey;
@@ -93,16 +92,7 @@ fn judge_group(
     let (mut state, mut memo) = (state.clone(), Memo::default());
     let mut judge = Judge::new(&mut memo, (key, &mut state), (rules, &policy.steps), now);
     if !verdict.is_gone {
-        judge.live(
-            rule,
-            Verdict {
-                raise: verdict.raise,
-                clear: verdict.clear,
-                values: verdict.values.clone(),
-                since: None,
-                group: Some(verdict.group.clone()),
-            },
-        );
+        judge.live(rule, verdict.into());
     } else if judge.track(&rule.name).is_some() {
         judge.leave(&rule.name, "no device is in the group any more");
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use super::{Rule, Table};
+use super::{Rule, Table, Track, Tracks};
 use crate::expr::Members;
 use crate::id::TenantId;
 
@@ -14,6 +14,10 @@ pub type Tables = BTreeMap<String, Arc<Table>>;
 pub struct Book {
     /// Tells one from another.
     pub version: u64,
+    /// The version of all definitions that it was read from.
+    pub defined: u64,
+    /// The node has only just started, and may not know the newest rules yet.
+    pub is_behind: bool,
     tenants: BTreeMap<TenantId, Arc<Rules>>,
 }
 
@@ -50,12 +54,20 @@ impl Book {
         });
         Self {
             version,
+            defined: 0,
+            is_behind: false,
             tenants: tenants.collect(),
         }
     }
 
     pub fn of(&self, tenant: TenantId) -> Option<&Arc<Rules>> {
         self.tenants.get(&tenant)
+    }
+
+    /// Whether a device remembers a rule that may be missing here only because the book is behind.
+    pub fn may_lack(&self, tenant: TenantId, tracks: Option<&Tracks>) -> bool {
+        let is_unknown = |track: &Track| self.of(tenant).and_then(|rules| rules.get(&track.rule)).is_none();
+        self.is_behind && tracks.is_some_and(|tracks| tracks.all.iter().any(is_unknown))
     }
 
     pub fn tenants(&self) -> impl Iterator<Item = (TenantId, &Arc<Rules>)> {

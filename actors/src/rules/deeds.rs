@@ -14,7 +14,7 @@ pub struct Deed {
 }
 
 /// What the rules of these alarms want done to the device, in its next events.
-pub fn deeds(rules: &Rules, events: &[Event]) -> Vec<Deed> {
+pub fn deeds<'a>(rules: &Rules, events: impl IntoIterator<Item = &'a Event>) -> Vec<Deed> {
     let mut deeds = Vec::new();
     for event in events {
         let Event::AlarmChanged(changed) = event else { continue };

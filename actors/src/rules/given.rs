@@ -1,14 +1,13 @@
 //! A rule as people write it, checked and made ready. A mistake is found here, and not by 7,000 devices.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Deserialize;
 
 use super::action::{self, Action};
-use super::Severity;
+use super::{Doubts, Severity};
 use crate::expr::{Expr, Gathered, Name, Root, Words};
-use crate::time::Timestamp;
 use crate::wire::duration;
 
 /// Rules that remember something of one device; others pass it over.
@@ -75,6 +74,7 @@ struct Given {
     #[serde(default)]
     time: Clock,
     late: Option<String>,
+    early: Option<String>,
     #[serde(default)]
     then: Vec<action::Given>,
     per: Option<String>,
@@ -130,6 +130,8 @@ pub struct Rule {
     pub shadow: bool,
     /// Windows go by the device's own time, which may be so late.
     pub(super) late_ms: Option<u64>,
+    /// … and so far ahead; beyond, a message is taken to bear no time.
+    pub(super) early_ms: u64,
     pub(super) shown: Vec<(String, Expr)>,
     /// What groups are made by: it looks at all devices together that have the same value here.
     pub per: Option<Name>,
@@ -137,6 +139,7 @@ pub struct Rule {
     pub after: Vec<Action>,
     /// It has failed in a way that no rule should, and nobody goes by it on this node.
     aside: AtomicBool,
+    pub doubts: Doubts,
 }
 
 /// A duration in milliseconds.
@@ -313,8 +316,9 @@ impl Rule {
             Severity::named(text.trim()).ok_or(format!("severity is one of {known}, and not {text:?}"))
         });
         let (then, after) = (actions("then", given.then)?, actions("after", given.after)?);
-        if late.is_some() && given.time == Clock::Stored {
-            return Err("late is for time = \"device\": by the time of storing nothing is late".to_owned());
+        if (late.is_some() || given.early.is_some()) && given.time == Clock::Stored {
+            let reason = "late is for time = \"device\", and so is early: by the time of storing nothing is either";
+            return Err(reason.to_owned());
         }
         let rule = Self {
             name: name.to_owned(),
@@ -334,11 +338,13 @@ impl Rule {
             latch: given.latch,
             shadow: given.mode == Mode::Shadow,
             late_ms,
+            early_ms: between("early", given.early.as_deref().unwrap_or("5m"), 0, DAY_MS)?,
             shown,
             per,
             then,
             after,
             aside: AtomicBool::new(false),
+            doubts: Doubts::default(),
         };
         Ok((given.mode != Mode::Off).then_some(rule))
     }
@@ -360,8 +366,8 @@ impl Rule {
         self.aside.store(true, Ordering::Relaxed);
     }
 
-    /// The latest of a group's windows that can be judged: from when to when.
-    pub(super) fn group_window(&self, now: Timestamp) -> (Timestamp, Timestamp) {
+    /// How long a group's windows are, how often one ends, and how long after its end it is judged; in milliseconds.
+    pub(super) fn group_times(&self) -> (u64, u64, u64) {
         let (size_ms, hop_ms) = match (self.window, self.silent_ms) {
             (Window::Hopping { size_ms, hop_ms }, None) => (size_ms, hop_ms),
             (_, silent_ms) => {
@@ -369,9 +375,7 @@ impl Rule {
                 (often, often)
             }
         };
-        let ended = now.minus_millis(self.late_ms.unwrap_or_default() + GROUP_PAUSE_MS);
-        let end = Timestamp(ended.0 / hop_ms * hop_ms);
-        (end.minus_millis(size_ms), end)
+        (size_ms, hop_ms, self.late_ms.unwrap_or_default() + GROUP_PAUSE_MS)
     }
 
     /// Whether the device's own record of its telemetry says when the rule heard of it last.
@@ -392,7 +396,8 @@ impl Rule {
         let of_body = names
             .iter()
             .filter(|name| name.root == Root::Event && name.steps.first().is_some_and(|step| step == "body"));
-        of_body.map(|name| name.steps.get(1).cloned()).collect()
+        let members: Option<BTreeSet<String>> = of_body.map(|name| name.steps.get(1).cloned()).collect();
+        members.map(Vec::from_iter)
     }
 }
 
@@ -432,8 +437,11 @@ fn check_group<'a>(
                 .to_owned(),
         );
     }
-    match actions.any(|action| !action.tells_others()) {
-        true => Err("a group has no twin and takes no messages; tell webhook, email, mqtt or kafka".to_owned()),
+    match actions.any(|action| !action.suits_groups()) {
+        true => Err(
+            "a group has no twin and takes no messages; tell webhook, email, mqtt or kafka, or give its devices a job"
+                .to_owned(),
+        ),
         false => Ok(()),
     }
 }

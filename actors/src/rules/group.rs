@@ -4,12 +4,14 @@
 //! the verdict to the actor that stands for the group: there the alarm lives as any other does.
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
 
 use super::book::Tables;
 use super::scene::{Of, Scene};
 use super::verdict::{said, values};
 use super::{Pane, Rule, Tracks};
 use crate::audit::digest;
+use crate::expr::{Expr, Words};
 use crate::id::DeviceId;
 use crate::sums::Sums;
 use crate::time::Timestamp;
@@ -52,10 +54,35 @@ pub fn is_group(id: &DeviceId) -> bool {
     id.as_str().starts_with(ID_PREFIX)
 }
 
+/// The devices of one of a rule's groups, as a condition.
+pub fn devices_of(rule: &Rule, group: &str) -> Option<String> {
+    let per = rule.per.as_ref()?;
+    let mut condition = format!("{per} = '{}'", group.replace('\'', "''"));
+    // The text 7 and the number are one group.
+    let is_plain = matches!(serde_json::from_str(group), Ok(Json::Number(_) | Json::Bool(_)));
+    if is_plain && per.root.is_document() {
+        condition = format!("({condition} OR {per} = {group})");
+    } else if is_plain && Expr::parse(&condition, Words::Device).is_err() {
+        condition = format!("{per} = {group}");
+    }
+    Some(match &rule.of {
+        Some(of) => format!("{condition} AND ({of})"),
+        None => condition,
+    })
+}
+
+/// When the next of a rule's windows is judged.
+pub(super) fn judged_after(rule: &Rule, at: Timestamp) -> Timestamp {
+    let (_, hop_ms, pause_ms) = rule.group_times();
+    GroupWindow::latest(rule, at).to.plus_millis(hop_ms + pause_ms)
+}
+
 impl GroupWindow {
     /// The last one that can be judged.
     pub fn latest(rule: &Rule, now: Timestamp) -> Self {
-        let (from, to) = rule.group_window(now);
+        let (size_ms, hop_ms, pause_ms) = rule.group_times();
+        let to = Timestamp(now.minus_millis(pause_ms).0 / hop_ms * hop_ms);
+        let from = to.minus_millis(size_ms);
         Self {
             rule: rule.name.clone(),
             revision: rule.revision,

@@ -409,7 +409,7 @@ impl<'a> Judge<'a> {
         let known = rules.get(rule);
         let owed = self.owed(rule, &alarm, change);
         if change == Change::Raised {
-            let told = owed.iter().filter(|owed| !owed.to.is_empty());
+            let told = owed.iter().filter(|owed| !owed.to.is_empty() && !owed.is_job());
             alarm.told = told.map(|owed| owed.to.clone()).collect();
         }
         self.push(Event::AlarmChanged(Box::new(AlarmChanged {
@@ -440,8 +440,12 @@ impl<'a> Judge<'a> {
                     Change::Cleared => place >= rule.then.len() || is_destination,
                     _ => false,
                 };
-                let told = rule.notices().map(|(place, notice)| (place, notice.way.to()));
-                told.filter(|(place, to)| is_told(*place, !to.is_empty())).collect()
+                let is_there = self.state.registration.is_some() || alarm.group.is_some();
+                let told = rule.notices().filter(|(place, notice)| {
+                    let is_destination = notice.way.destination().is_some();
+                    (is_destination || is_there) && is_told(*place, is_destination)
+                });
+                told.map(|(place, notice)| (place, notice.way.to())).collect()
             }
             None if change == Change::Cleared => alarm.told.iter().map(ToString::to_string).enumerate().collect(),
             None => Vec::new(),

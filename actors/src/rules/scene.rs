@@ -7,7 +7,7 @@ use serde_json::{json, Value as Json};
 use super::book::Tables;
 use super::{On, Rules};
 use crate::device::{device_view, CloseCause, DeviceState, DeviceView, Event, Section, TelemetryRecorded};
-use crate::expr::{pick, value_of, Aggregate, Name, Root, Subject, Unread, Value};
+use crate::expr::{value_of, Aggregate, Body, Name, Root, Subject, Unread, Value};
 use crate::id::DeviceId;
 use crate::sums::Sums;
 use crate::time::Timestamp;
@@ -108,7 +108,7 @@ pub(super) enum Seen<'a> {
     Telemetry {
         recorded: &'a TelemetryRecorded,
         /// Read when somebody asks.
-        body: OnceCell<Json>,
+        body: OnceCell<Body>,
         members: Option<&'a [String]>,
     },
     Other(Json),
@@ -188,8 +188,8 @@ impl<'a> Seen<'a> {
         let telemetry = &recorded.telemetry;
         match steps {
             [first, rest @ ..] if first == "body" => {
-                let body = body.get_or_init(|| pick(*members, &telemetry.body).unwrap_or_default());
-                Value::of_json(rest.iter().try_fold(body, |json, step| json.get(step)))
+                let body = body.get_or_init(|| Body::read(*members, &telemetry.body));
+                Value::of_json(body.get(*members, rest))
             }
             [first] => match first.as_str() {
                 "kind" => Value::of_text(Some("telemetry")),

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::action::JOB;
 use super::{Alarm, AlarmChanged, Change};
 use crate::audit::digest;
 use crate::device::Event;
@@ -56,8 +57,30 @@ pub struct Head {
     pub until: Option<Timestamp>,
     /// When time may bring something.
     pub due: Option<Timestamp>,
-    /// Messages that came too late for their window.
-    pub late: u64,
+    pub untimely: Untimely,
+}
+
+/// How many messages came too late for their window, and how many bore a time too far ahead. Stored as one number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+pub struct Untimely {
+    pub late: u32,
+    pub early: u32,
+}
+
+impl From<u64> for Untimely {
+    fn from(both: u64) -> Self {
+        Self {
+            late: both as u32,
+            early: (both >> 32) as u32,
+        }
+    }
+}
+
+impl From<Untimely> for u64 {
+    fn from(both: Untimely) -> Self {
+        u64::from(both.early) << 32 | u64::from(both.late)
+    }
 }
 
 /// A part of a window.
@@ -92,7 +115,7 @@ pub struct Owed {
     pub revision: u64,
     /// The place of what is to be done among what the rule does: first `then`, then `after`.
     pub action: u8,
-    /// Kind and name of a destination, as `webhook/pager`; empty: the device itself.
+    /// Kind and name of a destination, as `webhook/pager`; a job, as `job/3fa9…`; empty: the device itself.
     pub to: Box<str>,
     pub change: Change,
     pub alarm: Box<Alarm>,
@@ -101,6 +124,10 @@ pub struct Owed {
 }
 
 impl Owed {
+    pub fn is_job(&self) -> bool {
+        self.to.starts_with(JOB)
+    }
+
     /// The same however often somebody is told, and of no other notice.
     pub fn id(&self, device: &DeviceKey) -> String {
         let (alarm, number) = (&self.alarm, self.number);
@@ -129,6 +156,8 @@ pub enum Settled {
     Replayed(Vec<u64>),
     /// Nobody wants to know.
     Dropped(Vec<u64>),
+    /// They were given up before they were tried, and have not left after all: owed again, for the rest of their time.
+    Unsent(Vec<u64>),
 }
 
 impl Tracks {
@@ -153,7 +182,7 @@ impl Tracks {
             Settled::Sent(numbers) | Settled::Died(numbers, _) => {
                 self.owed.iter().any(|owed| numbers.contains(&owed.number))
             }
-            Settled::Replayed(numbers) | Settled::Dropped(numbers) => {
+            Settled::Replayed(numbers) | Settled::Dropped(numbers) | Settled::Unsent(numbers) => {
                 self.dead.iter().any(|dead| numbers.contains(&dead.owed.number))
             }
         }
@@ -263,13 +292,16 @@ impl Tracks {
                 let surplus = self.dead.len().saturating_sub(DEAD_MAX);
                 self.dead.drain(..surplus);
             }
-            Settled::Replayed(numbers) => {
+            Settled::Replayed(numbers) | Settled::Unsent(numbers) => {
                 let is_wanted = |dead: &Dead| numbers.contains(&dead.owed.number);
                 let (again, dead): (Vec<Dead>, Vec<Dead>) =
                     std::mem::take(&mut self.dead).into_iter().partition(is_wanted);
                 self.dead = dead;
-                // From now on they have as much time as new ones.
-                self.owed.extend(again.into_iter().map(|dead| Owed { at, ..dead.owed }));
+                self.owed.extend(again.into_iter().map(|dead| match settled {
+                    // From now on they have as much time as new ones.
+                    Settled::Replayed(_) => Owed { at, ..dead.owed },
+                    _ => dead.owed,
+                }));
             }
         }
     }

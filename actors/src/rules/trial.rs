@@ -1,6 +1,10 @@
 //! What a rule would have made of one device's messages: the same step, without anybody who is told.
 
+mod groups;
+
 use std::sync::Arc;
+
+pub use groups::GroupTrial;
 
 use super::scene::Seen;
 use super::{follow, Change, Memo, Rules};
@@ -31,6 +35,8 @@ pub struct Trial {
     /// Values of messages that rules ask for, and whether any had one.
     pub asked: Vec<(Name, bool)>,
     pub alarms: Vec<Tried>,
+    /// What the device adds to its group, if the rule has `per`.
+    part: groups::Part,
 }
 
 impl Trial {
@@ -44,13 +50,8 @@ impl Trial {
             }
         }
         let mut trial = Self {
-            key,
-            state: DeviceState::default(),
-            memo: Memo::default(),
-            rules,
-            steps: Steps::default(),
             asked,
-            alarms: Vec::new(),
+            ..Self::unregistered(key, rules)
         };
         let registered = Event::DeviceRegistered {
             status: Status::Enabled,
@@ -68,6 +69,19 @@ impl Trial {
             trial.happen(&Event::TwinSectionChanged(Box::new(changed)), from);
         }
         trial
+    }
+
+    fn unregistered(key: DeviceKey, rules: Arc<Rules>) -> Self {
+        Self {
+            key,
+            state: DeviceState::default(),
+            memo: Memo::default(),
+            rules,
+            steps: Steps::default(),
+            asked: Vec::new(),
+            alarms: Vec::new(),
+            part: groups::Part::default(),
+        }
     }
 
     pub fn tell(&mut self, telemetry: Telemetry, at: Timestamp) {
@@ -94,6 +108,7 @@ impl Trial {
 
     /// Time passes without anything.
     pub fn wait(&mut self, until: Timestamp) {
+        self.show_windows(until);
         for _ in 0..LOOKS_MAX {
             match self.state.due().rules.filter(|due| *due <= until) {
                 Some(due) => self.follow(&[], due),
@@ -117,6 +132,11 @@ impl Trial {
             (&self.rules, &self.steps),
             at,
         );
+        self.show_silence(at);
+        self.note(events, at);
+    }
+
+    fn note(&mut self, events: Vec<Event>, at: Timestamp) {
         for event in events {
             let Event::AlarmChanged(changed) = event else { continue };
             match changed.change {

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json};
 
 use super::scene::Scene;
-use super::{Alarm, Rule};
+use super::{Alarm, GroupVerdict, Rule};
 use crate::expr::Expr;
 use crate::time::Timestamp;
 
@@ -28,6 +28,9 @@ pub struct Verdict {
 pub fn said(rule: &Rule, scene: &Scene<'_>, is_empty: bool) -> (Option<bool>, bool) {
     let ask = |part: &Option<Expr>| part.as_ref().and_then(|part| part.truth(scene).ok().flatten());
     let raise = ask(&rule.raise);
+    if !is_empty {
+        rule.doubts.note(raise.is_some());
+    }
     // Nothing that has not come clears an alarm.
     let clear = !is_empty
         && raise != Some(true)
@@ -52,6 +55,18 @@ impl Verdict {
             values,
             since: None,
             group: None,
+        }
+    }
+}
+
+impl From<&GroupVerdict> for Verdict {
+    fn from(verdict: &GroupVerdict) -> Self {
+        Self {
+            raise: verdict.raise,
+            clear: verdict.clear,
+            values: verdict.values.clone(),
+            since: None,
+            group: Some(verdict.group.clone()),
         }
     }
 }

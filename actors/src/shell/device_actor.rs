@@ -176,23 +176,28 @@ impl DeviceActor {
         if (known.is_none() && self.head.rules.is_none()) || (events.is_empty() && !is_asked) {
             return;
         }
+        // Its alarms would end as those of a rule that was deleted.
+        if policy.rules.may_lack(self.slot.key.tenant, self.head.rules.as_deref()) {
+            return;
+        }
         let known = known.map_or_else(|| Watched::none(), Arc::as_ref);
-        let key = self.slot.key.clone();
         let happened = (&events[..], is_asked);
         #[cfg(feature = "planted")]
         let happened = forgetful(&mut self.head, self.memo.is_empty(), happened);
         let followed = rules::follow(
             &mut self.memo,
-            (&key, &mut self.head),
+            (&self.slot.key, &mut self.head),
             happened,
             (known, &policy.steps),
             at,
         );
-        let own = events.iter().filter(|event| matches!(event, Event::AlarmChanged(_)));
-        let changed: Vec<Event> = own.chain(&followed).cloned().collect();
+        let deeds = rules::deeds(known, events.iter().chain(&followed));
+        if followed.is_empty() && deeds.is_empty() {
+            return;
+        }
         let mut more = followed;
-        for deed in rules::deeds(known, &changed) {
-            let decided = (self.shared.rules.decide)(&key, &self.head, &deed.command, policy, at);
+        for deed in deeds {
+            let decided = (self.shared.rules.decide)(&self.slot.key, &self.head, &deed.command, policy, at);
             match decided {
                 Ok(done) => {
                     downlinks.extend(self.advance(&deed.command, &done, at).1);

@@ -1,7 +1,7 @@
 //! Rules over many devices together.
 
 use actors::device::Refusal;
-use actors::rules::{group_id, is_group, merged, GroupVerdict, GroupWindow};
+use actors::rules::{devices_of, group_id, is_group, merged, GroupTrial, GroupVerdict, GroupWindow, Trial};
 use actors::sums::Sums;
 
 use super::*;
@@ -122,6 +122,94 @@ fn a_device_that_moves_counts_at_its_new_site_and_an_empty_site_has_no_alarm() {
     assert_eq!(fleet.north.changes(), ["cleared"]);
     fleet.all[0].write(Section::Tags, json!({ "site": null }));
     assert_eq!(fleet.all[0].state.rules, None, "without a site it is in no group");
+}
+
+/// What the devices of the first site say in each of 40 minutes; the last of them nothing.
+fn heat(device: usize, minute: u64) -> Option<f64> {
+    let is_away = device == 3 || (8..22).contains(&minute) && device < 2 || (30..34).contains(&minute);
+    (!is_away).then_some((minute * 7 % 11 * 10) as f64 + device as f64)
+}
+
+#[test]
+fn a_trial_finds_the_alarms_that_a_site_had() {
+    for rule in [
+        json!({ "per": "tags.site", "window": { "tumbling": "2m" }, "raise": "avg(body.t) > 50" }),
+        json!({ "per": "tags.site", "window": { "hopping": ["3m", "1m"] }, "raise": "max(body.t) > 85", "hold": "90s" }),
+        json!({ "per": "tags.site", "window": { "tumbling": "1m" }, "raise": "count() < 2" }),
+        json!({ "per": "tags.site", "silent": "10m", "raise": "share(silent) >= 0.5" }),
+    ] {
+        let mut fleet = Fleet::of(&rule);
+        let (rules, mut live) = (fleet.north.rules.clone(), Vec::new());
+        let trial = |story: &Story| {
+            let documents =
+                Section::ALL.map(|section| story.state.twin.section(section).json.as_deref().map(String::from));
+            Trial::new(story.key.clone(), documents, rules.clone(), story.now)
+        };
+        let mut trials: Vec<Trial> = fleet.all[..4].iter().map(trial).collect();
+        let mut judged = GroupWindow::latest(&rules.all[0], fleet.north.now);
+        for second in 1..=40 * 60 {
+            fleet.wait(SEC);
+            let (now, window) = (fleet.north.now, GroupWindow::latest(&rules.all[0], fleet.north.now));
+            if std::mem::replace(&mut judged, window.clone()) != window {
+                fleet.judge();
+            }
+            let changes = fleet.north.changes().into_iter();
+            live.extend(
+                changes
+                    .filter(|change| ["raised", "cleared"].contains(change))
+                    .map(|_| now),
+            );
+            for (device, trial) in trials.iter_mut().enumerate().filter(|_| second % 60 == 30) {
+                let Some(t) = heat(device, second / 60) else { continue };
+                fleet.all[device].heat(t);
+                let body = json!({ "t": t }).to_string().into_bytes();
+                trial.tell(
+                    Telemetry {
+                        body,
+                        ..Telemetry::default()
+                    },
+                    now,
+                );
+            }
+        }
+        let mut all = GroupTrial::new(TenantId::DEFAULT, &rules).unwrap();
+        for trial in &mut trials {
+            trial.wait(fleet.north.now);
+            all.add(trial);
+        }
+        let tried = all
+            .alarms((Timestamp(START), fleet.north.now))
+            .flat_map(|(_, alarms)| alarms);
+        let tried: Vec<Timestamp> = tried
+            .flat_map(|alarm| [Some(alarm.raised_at), alarm.ended_at])
+            .flatten()
+            .collect();
+        assert!(live.len() >= 2, "{rule}: {live:?}");
+        assert_eq!(tried, live, "{rule}");
+    }
+}
+
+#[test]
+fn the_devices_of_a_group_are_a_condition() {
+    for (per, group, expected) in [
+        (
+            "tags.site",
+            "o'north",
+            "tags.site = 'o''north' AND (tags.kind = 'pump')",
+        ),
+        (
+            "tags.line",
+            "7",
+            "(tags.line = '7' OR tags.line = 7) AND (tags.kind = 'pump')",
+        ),
+        ("model", "7", "model = '7' AND (tags.kind = 'pump')"),
+    ] {
+        let rule = json!({
+            "per": per, "where": "tags.kind = 'pump' AND stream = 'a'", "silent": "10m", "raise": "sum(silent) > 0",
+        });
+        let rule = Rule::read("r", 1, &rule.to_string()).unwrap().unwrap();
+        assert_eq!(devices_of(&rule, group).as_deref(), Some(expected));
+    }
 }
 
 #[test]

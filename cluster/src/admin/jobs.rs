@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
 use crate::catalog::jobs::{ConfigurationRecord, Job, JobChange, Stage, CONFIGURATIONS_MAX, RUNNING_MAX};
-use crate::catalog::plan::{Plan, SettingsText};
+use crate::catalog::plan::{Plan, SettingsText, Target};
 use crate::catalog::{CatalogCommand, Jobs};
 
 /// Attempts at the next free id.
@@ -54,6 +54,12 @@ impl AdminRequest for Box<CreateJob> {
         let now = admin.clock.now();
         for _ in 0..ATTEMPTS {
             let jobs = admin.jobs.borrow().clone();
+            if let Some(made) = self.made_before(&jobs) {
+                return Ok(JobCreated(made));
+            }
+            if self.plan.target.is_of_rule() && !jobs.has_room_for_rules(self.tenant) {
+                return Err(denied(DeniedKind::Conflict, "as many jobs run as rules may have"));
+            }
             if !jobs.has_room(self.tenant) {
                 let reason = format!("{RUNNING_MAX} jobs of the tenant run already; stop one, or wait");
                 return Err(denied(DeniedKind::Conflict, reason));
@@ -92,6 +98,17 @@ impl AdminRequest for Box<CreateJob> {
 }
 
 impl CreateJob {
+    /// The job of the same notice. A job is written only as the next one after those that were looked at here.
+    fn made_before(&self, jobs: &Jobs) -> Option<JobId> {
+        let notice = |plan: &Plan| match &plan.target {
+            Target::Group { notice, .. } => Some(notice.clone()),
+            _ => None,
+        };
+        let own = notice(&self.plan)?;
+        let mut all = jobs.of(self.tenant);
+        all.find_map(|(id, job)| (notice(&job.plan)? == own).then_some(id))
+    }
+
     fn configure(
         &self,
         wanted: &PutConfiguration,

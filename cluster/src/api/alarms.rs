@@ -101,6 +101,10 @@ pub struct RuleWatch {
     pub late: u64,
     /// It has failed there, and nobody goes by it.
     pub is_aside: bool,
+    /// Messages whose time lay too far ahead.
+    pub early: u64,
+    /// As [`actors::rules::Doubts::undecided`].
+    pub undecided: Option<u64>,
 }
 
 /// Groups of one rule; with more, it is not judged.

@@ -16,6 +16,8 @@ use super::plan::{Plan, SettingsText};
 
 /// Jobs of one tenant that have not ended.
 pub const RUNNING_MAX: usize = 64;
+/// … of those, jobs that rules have made: people can always make some.
+pub const OF_RULES_MAX: usize = 48;
 /// Jobs of one tenant that are kept; the oldest that have ended give way.
 pub const KEPT_MAX: usize = 1_000;
 /// Configurations of one tenant.
@@ -242,6 +244,11 @@ impl Jobs {
 
     pub fn has_room(&self, tenant: TenantId) -> bool {
         self.of(tenant).filter(|(_, job)| !job.stage.is_over()).count() < RUNNING_MAX
+    }
+
+    pub fn has_room_for_rules(&self, tenant: TenantId) -> bool {
+        let of_rules = self.of(tenant).filter(|(_, job)| job.plan.target.is_of_rule());
+        self.has_room(tenant) && of_rules.filter(|(_, job)| !job.stage.is_over()).count() < OF_RULES_MAX
     }
 
     fn forget_oldest(&mut self, tenant: TenantId) -> Option<JobKey> {

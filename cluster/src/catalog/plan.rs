@@ -38,6 +38,17 @@ pub enum Target {
     Devices(u32),
     /// Those of another job whose shares are in these states.
     Again { job: JobId, whys: Vec<Why> },
+    /// Devices in rows of their own, as far as they still owe this job to a rule: see
+    /// [`actors::device::ShareAsk::TakeOwed`].
+    Owed { rule: String, to: String },
+    /// The devices of a group that has an alarm. One job for each notice, by its id.
+    Group { notice: String, condition: String },
+}
+
+impl Target {
+    pub fn is_of_rule(&self) -> bool {
+        matches!(self, Self::Owed { .. } | Self::Group { .. })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -178,7 +178,15 @@ impl Foreman {
         let asks = devices.into_iter().map(|device| async move {
             let key = DeviceKey::new(at.0, device);
             let place = place_of(at.1, &key);
-            let ask = ShareAsk::Take { job: at.1, place };
+            let ask = match &job.plan.target {
+                Target::Owed { rule, to } => ShareAsk::TakeOwed {
+                    job: at.1,
+                    place,
+                    rule: rule.clone(),
+                    to: to.clone(),
+                },
+                _ => ShareAsk::Take { job: at.1, place },
+            };
             (key.clone(), ask_device(handle, key, ask).await)
         });
         let mut asks = stream::iter(asks).buffer_unordered(DEVICES_AT_ONCE);
@@ -218,7 +226,7 @@ impl Foreman {
         let service = &self.cluster.running.service;
         let (shared, shard) = (handle.group.shared.clone(), handle.group.shard);
         match &job.plan.target {
-            Target::Where(text) => {
+            Target::Where(text) | Target::Group { condition: text, .. } => {
                 // Checked when the job was made; another version knows more.
                 let filter = condition(text).map_err(|_| CallError::Unknown)?;
                 let query = DeviceQuery {
@@ -232,7 +240,7 @@ impl Foreman {
                     .await?;
                 Ok((page.devices.into_iter().map(|device| device.id).collect(), page.next))
             }
-            Target::Devices(_) => {
+            Target::Devices(_) | Target::Owed { .. } => {
                 let catalog = service.catalog.get().ok_or(CallError::Unknown)?.shared.clone();
                 let mut listed = service.scan(move || job_rows::list(&catalog, at, shard)).await?;
                 listed.sort();

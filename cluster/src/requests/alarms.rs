@@ -1,5 +1,7 @@
 //! Questions about alarms and notices, for the leader of each shard.
 
+use std::time::Duration;
+
 use actors::expr::{Expr, Words};
 use actors::id::{ShardId, TenantId};
 use actors::ports::CallError;
@@ -87,6 +89,7 @@ impl Request for WatchOf {
         let known = known.of(tenant).and_then(|rules| rules.get(&rule));
         let mut watch = RuleWatch {
             is_aside: known.is_some_and(|rule| rule.is_aside()),
+            undecided: known.map_or(Some(0), |rule| rule.doubts.undecided()),
             ..RuleWatch::default()
         };
         let read = move || {
@@ -96,7 +99,8 @@ impl Request for WatchOf {
                 view.scan(&from, &to, &mut |_, value| {
                     let tracks = codec::decode::<Tracks>(value).ok();
                     if let Some(track) = tracks.as_ref().and_then(|tracks| tracks.of(&rule)) {
-                        watch.late += track.head.late;
+                        watch.late += u64::from(track.head.untimely.late);
+                        watch.early += u64::from(track.head.untimely.early);
                         watch.alarms += u64::from(track.alarm.is_some());
                     }
                     true
@@ -105,6 +109,29 @@ impl Request for WatchOf {
             Ok(watch)
         };
         service.scan(read).await
+    }
+}
+
+/// Is answered once the node's devices go by the definitions of this version, or after [`Self::PATIENCE`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AwaitRules(pub u64);
+
+impl AwaitRules {
+    pub const PATIENCE: Duration = Duration::from_secs(2);
+    const PAUSE: Duration = Duration::from_millis(2);
+}
+
+impl Request for AwaitRules {
+    type Answer = ();
+
+    async fn answer(self, service: &Service) -> Result<(), CallError> {
+        let known = async {
+            while service.policy.get().rules.defined < self.0 {
+                tokio::time::sleep(Self::PAUSE).await;
+            }
+        };
+        let known = tokio::time::timeout(Self::PATIENCE, known).await;
+        known.map_err(|_| CallError::Unknown)
     }
 }
 

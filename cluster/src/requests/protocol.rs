@@ -10,7 +10,7 @@ use actors::ports::CallError;
 use actors::wire::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
-use super::alarms::{ListAlarms, ListNotices, WatchOf};
+use super::alarms::{AwaitRules, ListAlarms, ListNotices, WatchOf};
 use super::catalog::{AskAdmin, AskAdminFor, ChangeCatalog, ChangeCatalogFor, Holders, HowFar, ReadAudit, WriteNotes};
 use super::devices::{
     CountDevices, Feedback, FindDevices, HandOver, ListDevices, Live, Messages, ReadReceipt, Telemetry,
@@ -47,8 +47,9 @@ macro_rules! requests {
             /// # Errors
             /// As [`Request::answer`].
             pub async fn answer(self, service: &Service) -> AskResult {
+                // Boxed, or whoever asks anything would contain the futures of all requests.
                 match self {
-                    $(Self::$request(request) => request.answer(service).await.map(Told::from),)*
+                    $(Self::$request(request) => Box::pin(request.answer(service)).await.map(Told::from),)*
                 }
             }
         }
@@ -97,6 +98,7 @@ requests! {
     SumGroups,
     WatchOf,
     LookBack,
+    AwaitRules,
 }
 
 one_of! {

@@ -61,7 +61,9 @@ impl Library {
             let of_tenant = tables.entry(at.0).or_default();
             of_tenant.extend(table.clone().map(|table| (at.2.clone(), table)));
         }
-        Book::with_tables(version, rules, tables)
+        let mut book = Book::with_tables(version, rules, tables);
+        book.defined = all.version;
+        book
     }
 }
 
@@ -93,9 +95,28 @@ fn keep<T>(
     }
 }
 
+/// Has devices go by what is defined, as soon as it is.
+///
+/// # Errors
+/// The node ends.
+pub async fn read(cluster: Cluster) -> Result<(), TaskError> {
+    let mut library = Library::default();
+    let (mut watched, mut caught_up) = (cluster.running.definitions.clone(), cluster.running.caught_up.clone());
+    loop {
+        let is_behind = !*caught_up.borrow_and_update();
+        let all = watched.borrow_and_update().clone();
+        let mut book = library.read(&all);
+        book.is_behind = is_behind;
+        cluster.policy().watch(Arc::new(book));
+        tokio::select! {
+            changed = watched.changed() => changed?,
+            changed = caught_up.changed(), if is_behind => changed?,
+        }
+    }
+}
+
 pub struct Keeper {
     cluster: Cluster,
-    library: Library,
     /// The term and the rules with which all devices of a shard were looked at.
     done: BTreeMap<ShardId, (u64, u64)>,
 }
@@ -104,31 +125,17 @@ impl Keeper {
     pub fn new(cluster: Cluster) -> Self {
         Self {
             cluster,
-            library: Library::default(),
             done: BTreeMap::new(),
         }
     }
 
-    /// # Errors
-    /// The node ends.
-    pub async fn run(mut self) -> Result<(), TaskError> {
-        let mut watched = self.cluster.running.definitions.clone();
-        let mut book = Arc::new(Book::default());
-        let mut version = None;
+    pub async fn run(mut self) {
         loop {
-            let all = watched.borrow_and_update().clone();
-            if version.replace(all.version) != Some(all.version) {
-                let new = self.library.read(&all);
-                if new != *book {
-                    book = Arc::new(new);
-                    self.cluster.policy().watch(book.clone());
-                }
+            let book = self.cluster.policy().get().rules;
+            if !book.is_behind {
+                self.round(&book).await;
             }
-            self.round(&book).await;
-            tokio::select! {
-                changed = watched.changed() => changed?,
-                () = tokio::time::sleep(TICK) => {}
-            }
+            crate::grid::sleep(TICK).await;
         }
     }
 

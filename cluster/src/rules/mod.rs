@@ -23,9 +23,11 @@ pub async fn run(cluster: Cluster) {
     let keep = keep_up("whoever looks after rules", || {
         keeper::Keeper::new(cluster.clone()).run()
     });
+    let read = keep_up("whoever reads rules", || keeper::read(cluster.clone()));
     let judge = keep_up("whoever judges groups", || groups::run(cluster.clone()));
     tokio::select! {
         _ = stop.wait_for(|stopped| *stopped) => {}
+        () = read => {}
         () = keep => {}
         () = judge => {}
     }
@@ -42,7 +44,9 @@ where
     }
 }
 
-/// What devices go by, as it is defined.
+/// What devices go by at the start of a node: what it had written down.
 pub fn book(definitions: &Definitions) -> Book {
-    keeper::Library::default().read(definitions)
+    let mut book = keeper::Library::default().read(definitions);
+    book.is_behind = true;
+    book
 }

@@ -173,20 +173,20 @@ fn tried(answer: &Value) {
         let row = |item: &Value| {
             let ended = item["ended_at"].as_str().unwrap_or("open").to_owned();
             vec![
-                shown(&item["device"]),
+                shown(item.get("group").unwrap_or(&item["device"])),
                 shown(&item["raised_at"]),
                 ended,
                 shown(&item["values"]),
             ]
         };
-        output::table(
-            &["DEVICE", "RAISED", "ENDED", "VALUES"],
-            items.iter().map(row).collect(),
-        );
+        let of = if answer["groups"].is_null() { "DEVICE" } else { "GROUP" };
+        output::table(&[of, "RAISED", "ENDED", "VALUES"], items.iter().map(row).collect());
     }
     let number = |name: &str| answer[name].as_u64().unwrap_or_default();
+    let groups = answer["groups"].as_u64();
+    let groups = groups.map(|count| format!("{count} groups with ")).unwrap_or_default();
     output::line(&format!(
-        "{} alarms of {} devices from {} messages; a message costs {:.1} µs",
+        "{} alarms of {groups}{} devices from {} messages; a message costs {:.1} µs",
         number("alarms"),
         number("devices"),
         number("messages"),

@@ -7,13 +7,13 @@ use actors::id::{DeviceId, DeviceKey};
 use actors::rules::{AlarmState, RuleAsk, Severity};
 use cluster::api::{AlarmQuery, AlarmTold};
 use node_base::clock::now;
+use node_base::jobs::amounts;
 use node_base::view::alarm::{AlarmItem, AlarmStep};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::body::{Body, JSON};
 use super::context::{params, Context};
-use super::jobs::amounts;
 use super::problem::{Ask, Kind, Problem};
 use super::query::bad_filter;
 use super::respond::{bad_param, limit};
@@ -219,8 +219,11 @@ pub async fn snooze(context: Context, id: web::Path<String>, body: Body) -> Resu
     let given: SnoozeBody = body.object(&[JSON])?;
     let now = now();
     let until = match given.until.trim() {
-        "0" | "0s" | "0m" => now,
-        text => amounts::until(text, now).map_err(|reason| Problem::new(Kind::InvalidBody, reason))?,
+        "0" => now,
+        text => match actors::wire::duration::parse(text) {
+            Ok(lasts) => now.plus_millis(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX)),
+            Err(_) => amounts::until(text, now).map_err(|reason| Problem::new(Kind::InvalidBody, reason))?,
+        },
     };
     if until > now.plus_millis(SNOOZE_MS_MAX) {
         return Err(Problem::new(Kind::InvalidBody, "until: at most 30 days are allowed"));

@@ -8,6 +8,7 @@ use actors::device::{Answer, Command, DeviceView, Section, SectionView};
 use cluster::admin::{CreateJob, PutConfiguration};
 use cluster::catalog::jobs::ConfigurationRecord;
 use cluster::catalog::plan::{condition, Next, Plan, SettingsText, Target};
+use node_base::jobs::{condition as read_condition, waves, WaveGiven};
 use node_base::{clock, stamp};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Map, Value};
@@ -15,7 +16,7 @@ use utoipa::ToSchema;
 
 use super::body::{Body, JSON};
 use super::context::{odd_answer, Context};
-use super::jobs::{make, read_condition, waves, JobView, WaveGiven};
+use super::jobs::{make, JobView};
 use super::problem::{Ask, Kind, Problem};
 use super::twin::read_twin;
 

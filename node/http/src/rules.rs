@@ -1,11 +1,13 @@
 //! Rules and the tables that they look up: what people want to be told of, and what is to be done then.
 
 use actix_web::{web, HttpResponse};
-use actors::rules::{Action, Notice, Rule, Table};
+use actors::rules::{Action, Notice, Rule, Table, Way};
 use actors::time::Timestamp;
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
-use cluster::requests::alarms::WatchOf;
+use cluster::requests::alarms::{AwaitRules, WatchOf};
 use node_base::access::permission::Permission;
+use node_base::clock::now;
+use node_base::jobs::{self, Mistake};
 use node_base::letter;
 use node_base::route::{is_name, NAME_CHARS_MAX};
 use node_base::stamp;
@@ -39,6 +41,11 @@ pub struct RuleWatchView {
     pub open_alarms: u64,
     /// Messages that came too late for their window, and were left out.
     pub late_messages: u64,
+    /// Messages whose own time lay too far ahead, and which count at the time of storing.
+    pub early_messages: u64,
+    /// Says so if `raise` has been neither true nor false of anything that came.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub worry: Option<String>,
     /// Nodes on which the rule has failed, so that nobody goes by it there.
     pub set_aside_on: Vec<u64>,
 }
@@ -74,7 +81,7 @@ fn rule_view(name: &str, definition: &Definition) -> RuleView {
 }
 
 async fn watch(context: &Context, rule: &str) -> RuleWatchView {
-    let mut all = RuleWatchView::default();
+    let (mut all, mut undecided) = (RuleWatchView::default(), Some(0));
     for node in context.app.backend.leaders() {
         let (tenant, rule) = (context.tenant, rule.to_owned());
         let Ok(watch) = context.ask(node, WatchOf { tenant, rule }).await else {
@@ -82,8 +89,16 @@ async fn watch(context: &Context, rule: &str) -> RuleWatchView {
         };
         all.open_alarms += watch.alarms;
         all.late_messages += watch.late;
+        all.early_messages += watch.early;
         all.set_aside_on.extend(watch.is_aside.then_some(node));
+        undecided = undecided.zip(watch.undecided).map(|(all, more)| all + more);
     }
+    all.worry = undecided.filter(|count| *count > 0).map(|count| {
+        format!(
+            "raise was neither true nor false of all {count} messages so far: a name may be misspelt, a table \
+             missing, or text compared with a number; `holdfast rule test {rule}` names values that no message has"
+        )
+    });
     all
 }
 
@@ -206,11 +221,15 @@ fn check_name(name: &str) -> Result<(), Problem> {
     }
 }
 
-/// A mistake is found here, and whoever asks must be allowed to do by hand what the rule does.
-pub fn check(context: &Context, name: &str, text: &str) -> Result<Option<Rule>, Problem> {
+/// `None`: it is off.
+pub fn read(name: &str, text: &str) -> Result<Option<Rule>, Problem> {
     check_name(name)?;
-    let rule = Rule::read(name, 0, text).map_err(|reason| Problem::new(Kind::InvalidBody, reason))?;
-    let Some(rule) = rule else { return Ok(None) };
+    Rule::read(name, 0, text).map_err(|reason| Problem::new(Kind::InvalidBody, reason))
+}
+
+/// A mistake is found here, and whoever asks must be allowed to do by hand what the rule does.
+fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
+    let Some(rule) = read(name, text)? else { return Ok(()) };
     let tenants = context.app.backend.tenants().borrow().clone();
     let tenant = tenants.get(context.tenant).map_or("", |tenant| &tenant.name);
     let known = context.app.live.destinations();
@@ -224,7 +243,10 @@ pub fn check(context: &Context, name: &str, text: &str) -> Result<Option<Rule>, 
             Action::Notice(notice) => {
                 check_words(notice)?;
                 match notice.way.destination() {
-                    None => Some(Permission::MethodsInvoke),
+                    None => Some(match &notice.way {
+                        Way::Job(text) => check_job(context, name, text)?,
+                        _ => Permission::MethodsInvoke,
+                    }),
                     Some((kind, wanted)) => {
                         let own = known
                             .iter()
@@ -243,7 +265,21 @@ pub fn check(context: &Context, name: &str, text: &str) -> Result<Option<Rule>, 
             return Err(Problem::new(Kind::Forbidden, detail));
         }
     }
-    Ok(Some(rule))
+    Ok(())
+}
+
+/// What it takes to run this job by hand.
+fn check_job(context: &Context, rule: &str, text: &str) -> Result<Permission, Problem> {
+    let link = |id, until| match &context.app.config.images {
+        Some(images) => images.unasked_link((context.tenant, id), until),
+        None => Err(Mistake::Image("this node knows no images; ask another one".to_owned())),
+    };
+    let job = jobs::of_rule((context.tenant, rule), text, now(), &link).map_err(|mistake| {
+        let mut problem = Problem::from(mistake);
+        problem.detail.insert_str(0, "job: ");
+        problem
+    })?;
+    Ok(jobs::needs(&job.plan.work))
 }
 
 fn check_words(notice: &Notice) -> Result<(), Problem> {
@@ -275,8 +311,14 @@ async fn define(
         changed_by: String::new(),
         if_revision: None,
     };
-    let done = admin(context, Box::new(change)).await?;
-    Ok(done.definition)
+    let definition = admin(context, Box::new(change)).await?.definition;
+    // A message that is sent after the answer is judged by it. A node that cannot be asked soon leads nothing.
+    let backend = &context.app.backend;
+    let patience = AwaitRules::PATIENCE.min(context.left());
+    let nodes = backend.leaders().into_iter();
+    let known = nodes.map(|node| backend.ask(node, AwaitRules(definition.revision).into(), patience));
+    futures::future::join_all(known).await;
+    Ok(definition)
 }
 
 async fn remove(context: &Context, at: DefinitionKey) -> Result<HttpResponse, Problem> {

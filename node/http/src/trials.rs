@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_web::{web, HttpResponse};
-use actors::device::{DeviceView, Section};
+use actors::device::{DeviceView, Section, Status};
 use actors::id::DeviceKey;
-use actors::rules::{On, Rule, Rules, Trial};
+use actors::rules::{group_id, GroupTrial, On, Rule, Rules, Trial, Tried};
 use actors::time::Timestamp;
 use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery};
 use cluster::catalog::DefinitionKind;
@@ -50,6 +50,9 @@ pub struct TrialView {
     pub to: String,
     /// Devices that the rule concerns, as they are now.
     pub devices: u64,
+    /// Their groups, if the rule has `per`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups: Option<u64>,
     pub messages: u64,
     pub alarms: u64,
     /// Processor time of a message.
@@ -58,7 +61,7 @@ pub struct TrialView {
     pub never_seen: Vec<String>,
     /// `false`: there was more than could be looked at in time; what is told is of the first devices.
     pub is_complete: bool,
-    /// At most 1,000, in the order of the devices.
+    /// At most 1,000, in the order of the devices or groups.
     pub items: Vec<TriedView>,
 }
 
@@ -66,6 +69,9 @@ pub struct TrialView {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TriedView {
     pub device: String,
+    /// The value of `per`, where the alarm is a group's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     pub raised_at: String,
     /// Null: it would be open still.
     pub ended_at: Option<String>,
@@ -93,8 +99,12 @@ pub async fn post(context: Context, name: web::Path<String>, body: Body) -> Resu
         .of(context.tenant)
         .map(|rules| rules.tables.clone());
     let of = rule.of.clone();
+    let rule = Arc::new(rule);
+    let rules = Arc::new(Rules::new(1, vec![rule.clone()], tables.unwrap_or_default()));
     let mut looking = Looking {
-        rules: Arc::new(Rules::new(1, vec![Arc::new(rule)], tables.unwrap_or_default())),
+        groups: GroupTrial::new(context.tenant, &rules),
+        rule,
+        rules,
         period: (from, to),
         spent: Duration::ZERO,
         asked: BTreeMap::new(),
@@ -102,6 +112,7 @@ pub async fn post(context: Context, name: web::Path<String>, body: Body) -> Resu
             from: stamp::text(from),
             to: stamp::text(to),
             devices: 0,
+            groups: None,
             messages: 0,
             alarms: 0,
             cost_us: 0.0,
@@ -148,15 +159,8 @@ fn read(context: &Context, name: &str, body: &Body) -> Result<Rule, Problem> {
             })?
         }
     };
-    let rule = super::rules::check(context, name, &text)?;
-    match rule {
-        None => Err(Problem::new(Kind::InvalidBody, "the rule is off: mode = \"off\"")),
-        Some(rule) if rule.per.is_some() => Err(Problem::new(
-            Kind::InvalidBody,
-            "a rule over groups cannot be tried on what is stored; mode = \"shadow\" tries it on what comes",
-        )),
-        Some(rule) => Ok(rule),
-    }
+    let rule = super::rules::read(name, &text)?;
+    rule.ok_or_else(|| Problem::new(Kind::InvalidBody, "the rule is off: mode = \"off\""))
 }
 
 fn period(context: &Context) -> Result<(Timestamp, Timestamp), Problem> {
@@ -172,7 +176,9 @@ fn period(context: &Context) -> Result<(Timestamp, Timestamp), Problem> {
 }
 
 struct Looking {
+    rule: Arc<Rule>,
     rules: Arc<Rules>,
+    groups: Option<GroupTrial>,
     period: (Timestamp, Timestamp),
     spent: Duration,
     /// Values that were asked for, and whether a message had one.
@@ -183,13 +189,18 @@ struct Looking {
 impl Looking {
     fn is_over(&self, context: &Context) -> bool {
         let view = &self.view;
-        context.left() < REST || view.devices >= DEVICES_MAX as u64 || view.messages >= MESSAGES_MAX
+        let is_full = self.groups.as_ref().is_some_and(GroupTrial::is_full);
+        is_full || context.left() < REST || view.devices >= DEVICES_MAX as u64 || view.messages >= MESSAGES_MAX
     }
 
     async fn look(&mut self, context: &Context, found: FoundDevice) -> Result<(), Problem> {
         let (from, to) = self.period;
         let FoundDevice { view, twin } = found;
-        let DeviceView { id, .. } = view;
+        let DeviceView { id, status, .. } = view;
+        // Nobody misses a device that is disabled.
+        if status == Status::Disabled && self.rule.silent_ms.is_some() {
+            return Ok(());
+        }
         let key = DeviceKey::new(context.tenant, id);
         let documents = Section::ALL.map(|section| {
             let twin = twin.as_ref()?;
@@ -223,22 +234,38 @@ impl Looking {
         }
         trial.wait(to);
         self.view.devices += 1;
-        self.view.alarms += trial.alarms.len() as u64;
+        if let Some(groups) = &mut self.groups {
+            groups.add(&mut trial);
+        }
         for (name, has) in trial.asked {
             *self.asked.entry(name.to_string()).or_default() |= has;
         }
+        self.note((key.device.as_str(), None), trial.alarms);
+        Ok(())
+    }
+
+    fn note(&mut self, (device, group): (&str, Option<&str>), alarms: Vec<Tried>) {
+        self.view.alarms += alarms.len() as u64;
         let room = ITEMS_MAX.saturating_sub(self.view.items.len());
-        let tried = trial.alarms.into_iter().take(room).map(|tried| TriedView {
-            device: key.device.to_string(),
+        let tried = alarms.into_iter().take(room).map(|tried| TriedView {
+            device: device.to_owned(),
+            group: group.map(str::to_owned),
             raised_at: stamp::text(tried.raised_at),
             ended_at: tried.ended_at.map(stamp::text),
             values: RawValue::from_string(tried.values).ok(),
         });
         self.view.items.extend(tried);
-        Ok(())
     }
 
     fn told(mut self) -> TrialView {
+        if let Some(groups) = self.groups.take() {
+            let mut count = 0;
+            for (group, alarms) in groups.alarms(self.period) {
+                count += 1;
+                self.note((group_id(&self.rule.name, group).as_str(), Some(group)), alarms);
+            }
+            self.view.groups = Some(count);
+        }
         if self.view.messages > 0 {
             self.view.cost_us = self.spent.as_secs_f64() * 1e6 / self.view.messages as f64;
             let unseen = self.asked.into_iter().filter(|(_, has)| !has);

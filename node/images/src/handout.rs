@@ -11,6 +11,7 @@ use cluster::catalog::{Images, Tenants};
 use cluster::images::ImageStore;
 use cluster::Cluster;
 use node_base::config::Artifacts;
+use node_base::jobs::{Linked, Mistake};
 use node_base::observe::metrics::names;
 use node_base::stamp;
 use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};
@@ -129,6 +130,23 @@ impl Handout {
         let url = self.url.read().unwrap_or_else(PoisonError::into_inner);
         let base = url.as_deref().unwrap_or(asked_at).trim_end_matches('/');
         format!("{base}{}", self.parts.key.link(tenant, id, until))
+    }
+
+    /// A link for a job that a rule makes, for which no node was asked.
+    ///
+    /// # Errors
+    /// The tenant has no such image, or the configuration does not say what links begin with.
+    pub fn unasked_link(&self, (tenant, id): (TenantId, ImageId), until: Timestamp) -> Result<Linked, Mistake> {
+        let size = self.images().get(tenant, id).map(|image| image.size);
+        let size =
+            size.ok_or_else(|| Mistake::Image(format!("there is no image {id}; `holdfast artifact list` shows them")))?;
+        if self.url.read().unwrap_or_else(PoisonError::into_inner).is_none() {
+            let reason = "devices need an address for the image: set artifacts.url in each node's configuration, or \
+                          give do.firmware.url";
+            return Err(Mistake::Invalid(reason.to_owned()));
+        }
+        let url = self.link("", (tenant, id), until);
+        Ok(Linked { url, size })
     }
 
     /// Bytes of the image that a link is good for.

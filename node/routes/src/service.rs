@@ -33,6 +33,8 @@ pub struct RoutesConfig {
     /// Tells this cluster's requests from another one's.
     pub cluster_id: String,
     pub backend: Arc<dyn Backend>,
+    /// For firmware that rules have installed.
+    pub links: notices::Links,
 }
 
 /// All routes of this node. End them with [`Self::stop`].
@@ -52,6 +54,7 @@ impl Routes {
         let desk = notices::Desk {
             backend: config.backend.clone(),
             destinations: known.clone(),
+            links: config.links.clone(),
         };
         let told = stop.clone();
         arbiter.spawn(async move {
@@ -146,6 +149,13 @@ impl Office {
         if !backend.caught_up() || !backend.has_feeds() || backend.quarantine().is_some() {
             return;
         }
+        let (definitions, tenants) = (backend.definitions(), backend.tenants().borrow().clone());
+        let is_settled = self.settled.as_ref().is_some_and(|(version, former, known)| {
+            *version == definitions.version && Arc::ptr_eq(former, &tenants) && Arc::ptr_eq(known, destinations)
+        });
+        if is_settled && self.running.is_empty() {
+            return;
+        }
         let me = Some(backend.node());
         let shards = (0..backend.shard_count()).map(ShardId);
         let led: BTreeSet<ShardId> = shards.filter(|shard| backend.leader(*shard) == me).collect();
@@ -155,10 +165,6 @@ impl Office {
                 *known = Rc::new(led);
             }
             is_news
-        });
-        let (definitions, tenants) = (backend.definitions(), backend.tenants().borrow().clone());
-        let is_settled = self.settled.as_ref().is_some_and(|(version, former, known)| {
-            *version == definitions.version && Arc::ptr_eq(former, &tenants) && Arc::ptr_eq(known, destinations)
         });
         if is_settled {
             return;

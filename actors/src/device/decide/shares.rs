@@ -16,6 +16,7 @@ use crate::device::{
     SectionWrite, Session, Status, WriteMode,
 };
 use crate::expr::Expr;
+use crate::rules::Settled;
 use crate::time::Timestamp;
 
 /// Before something is tried again that the device had no time or room for.
@@ -25,17 +26,22 @@ const CALL_GRACE_MS: u64 = 60_000;
 
 impl DecisionContext<'_> {
     pub(super) fn answer_share(&self, ask: &ShareAsk) -> Result<Vec<Event>, Refusal> {
-        self.registered()?;
+        // What a deleted device owes has to leave it all the same.
+        if !matches!(ask, ShareAsk::TakeOwed { .. }) {
+            self.registered()?;
+        }
         let shares = self.state.shares();
         Ok(match ask {
-            ShareAsk::Take { job, .. } if shares.knows(*job) => Vec::new(),
-            ShareAsk::Take { job, place } => {
-                let mut share = Share::new(*job, *place, self.now);
-                if shares.open.len() >= SHARES_MAX {
-                    share.why = Why::Crowded;
-                    share.detail = format!("{SHARES_MAX} jobs want something of it already");
-                }
-                vec![Event::ShareChanged(Box::new(share))]
+            ShareAsk::Take { job, .. } | ShareAsk::TakeOwed { job, .. } if shares.knows(*job) => Vec::new(),
+            ShareAsk::Take { job, place } => vec![self.taken(*job, *place)],
+            ShareAsk::TakeOwed { job, place, rule, to } => {
+                let mut owed = self.state.rules.iter().flat_map(|tracks| &tracks.owed);
+                let Some(owed) = owed.find(|owed| *owed.rule == **rule && *owed.to == **to) else {
+                    return Ok(Vec::new());
+                };
+                let mut events = vec![Event::NoticesSettled(Settled::Sent(vec![owed.number]))];
+                events.extend(self.registered().is_ok().then(|| self.taken(*job, *place)));
+                events
             }
             ShareAsk::Tend | ShareAsk::Seen { .. } => Vec::new(),
             ShareAsk::Returned { job, returned } => {
@@ -47,6 +53,15 @@ impl DecisionContext<'_> {
                     .collect()
             }
         })
+    }
+
+    fn taken(&self, job: JobId, place: u32) -> Event {
+        let mut share = Share::new(job, place, self.now);
+        if self.state.shares().open.len() >= SHARES_MAX {
+            share.why = Why::Crowded;
+            share.detail = format!("{SHARES_MAX} jobs want something of it already");
+        }
+        Event::ShareChanged(Box::new(share))
     }
 
     fn returned(&self, mut share: Share, returned: &Returned) -> Share {
@@ -136,7 +151,10 @@ impl Cause {
             _ => None,
         });
         Self {
-            calls: matches!(command, Command::Share(ShareAsk::Tend | ShareAsk::Take { .. })),
+            calls: matches!(
+                command,
+                Command::Share(ShareAsk::Tend | ShareAsk::Take { .. } | ShareAsk::TakeOwed { .. })
+            ),
             tells_firmware: matches!(command, Command::UpdateTwin { writes, .. } if writes.iter().any(tells)),
             seen: match command {
                 Command::Share(ShareAsk::Seen { version }) => Some(*version),

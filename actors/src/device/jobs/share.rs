@@ -280,6 +280,14 @@ pub enum ShareAsk {
     Returned { job: JobId, returned: Returned },
     /// The device has fetched or acknowledged this version of `desired`.
     Seen { version: u64 },
+    /// As `Take`, only in the place of a notice that the device owes because of this rule, which leaves in the same
+    /// commit: one alarm is one share, however many jobs ask. `to` is that of [`crate::rules::Owed`].
+    TakeOwed {
+        job: JobId,
+        place: u32,
+        rule: String,
+        to: String,
+    },
 }
 
 /// How the call of a method ended.

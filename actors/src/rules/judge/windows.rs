@@ -8,17 +8,18 @@ use super::Judge;
 use crate::sums::Sums;
 use crate::time::Timestamp;
 
-/// A device whose clock is so far ahead is taken to have none.
-const AHEAD_MS_MAX: u64 = 5 * 60_000;
-
 impl Judge<'_> {
     /// A message adds its numbers to the window.
     pub(super) fn gather(&mut self, rule: &Rule, seen: &Seen<'_>, values: &[Option<f64>]) {
-        if values.iter().all(Option::is_none) || !self.has_room(&rule.name) {
+        if values.iter().all(Option::is_none) {
+            return rule.doubts.note(false);
+        }
+        if !self.has_room(&rule.name) {
             return;
         }
         let own = seen.device_time().filter(|_| rule.late_ms.is_some());
-        let at = own.filter(|at| at.0 <= self.now.0 + AHEAD_MS_MAX).unwrap_or(self.now);
+        let is_early = own.is_some_and(|at| at > self.now.plus_millis(rule.early_ms));
+        let at = own.filter(|_| !is_early).unwrap_or(self.now);
         let known = self
             .track(&rule.name)
             .filter(|track| track.head.revision == rule.revision);
@@ -48,8 +49,9 @@ impl Judge<'_> {
         head.revision = rule.revision;
         head.heard_at = Some(self.now);
         head.newest = Some(head.newest.map_or(at, |newest| newest.max(at)));
+        head.untimely.early = head.untimely.early.saturating_add(is_early.into());
         if begin < from {
-            head.late += 1;
+            head.untimely.late = head.untimely.late.saturating_add(1);
             return self.move_to(rule, head, None);
         }
         let former = panes.iter().find(|pane| pane.begin == begin);

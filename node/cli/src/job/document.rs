@@ -159,6 +159,7 @@ pub fn job() -> Value {
             "where": {},
             "devices": { "type": "array", "items": text },
             "until": {},
+            "start": {},
             "done_when": text,
             "silence": text,
             "waves": waves(),
@@ -219,6 +220,7 @@ pub fn rule() -> Value {
         "twin": table(json!({ "tags": object, "desired": object })),
         "message": table(json!({ "body": {}, "content_type": text, "properties": object, "ttl": text })),
         "method": table(json!({ "name": text, "payload": {}, "timeout": text })),
+        "job": job(),
         "disable": { "type": "boolean" },
         "wait": text, "subject": text, "text": text,
         "quiet": table(json!({ "cron": text, "for": text, "zone": text })),
@@ -236,7 +238,7 @@ pub fn rule() -> Value {
         "latch": { "type": "boolean" },
         "mode": { "enum": ["live", "shadow", "off"] },
         "time": { "enum": ["stored", "device"] },
-        "late": text, "then": actions, "after": actions,
+        "late": text, "early": text, "then": actions, "after": actions,
     }))
 }
 

@@ -1,7 +1,5 @@
 //! Jobs: work for many devices, with waves, limits and an explained end for each.
 
-pub(crate) mod amounts;
-mod given;
 mod view;
 
 use std::str::FromStr as _;
@@ -19,12 +17,12 @@ use cluster::catalog::plan::{condition, Target};
 use cluster::catalog::Job;
 use futures::{StreamExt as _, TryStreamExt as _};
 use node_base::clock;
+use node_base::jobs::{amounts, needs, JobGiven, Linked, Mistake};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
-pub(super) use given::{condition as read_condition, permit, waves, JobGiven, WaveGiven};
 pub use view::{JobList, JobView, Rehearsal, ShareList};
 
 use super::artifacts;
@@ -32,6 +30,7 @@ use super::body::{Body, JSON};
 use super::context::{params, Context};
 use super::membership::admin;
 use super::problem::{Ask, Kind, Problem};
+use super::query::bad_filter;
 use super::respond::{bad_param, limit};
 
 const LIMIT_DEFAULT: u32 = 20;
@@ -62,12 +61,38 @@ pub struct CreateParams {
 pub async fn create(context: Context, body: Body) -> Result<HttpResponse, Problem> {
     let params: CreateParams = params(&context.request)?;
     let given: JobGiven = body.object(&[JSON])?;
-    let link = |id, until| artifacts::link(&context, id, until);
-    let job = given.read(&context, clock::now(), &link)?;
+    let link = |id, until| match artifacts::link(&context, id, until) {
+        Ok(artifacts::LinkView { url, size, .. }) => Ok(Linked { url, size }),
+        Err(problem) => Err(Mistake::Image(problem.detail)),
+    };
+    let job = given.read(context.tenant, clock::now(), &link)?;
+    permit(&context, &job.plan.work)?;
     if params.dry_run {
         return Ok(HttpResponse::Ok().json(rehearse(&context, &job).await?));
     }
     begin(&context, job).await
+}
+
+impl From<Mistake> for Problem {
+    fn from(mistake: Mistake) -> Self {
+        match mistake {
+            Mistake::Invalid(detail) => Self::new(Kind::InvalidBody, detail),
+            Mistake::Condition(error) => bad_filter(error),
+            Mistake::DeviceId(detail) => Self::new(Kind::BadDeviceId, detail),
+            Mistake::MethodName(detail) => Self::new(Kind::BadMethodName, detail),
+            Mistake::Image(detail) => Self::new(Kind::ArtifactNotFound, detail),
+        }
+    }
+}
+
+/// Who makes or steers a job needs whatever one needs to do the same by hand.
+pub(super) fn permit(context: &Context, work: &Work) -> Result<(), Problem> {
+    let needed = needs(work);
+    if context.principal.permissions.has(needed) {
+        return Ok(());
+    }
+    let detail = format!("the token lacks {}, which this job needs", needed.name());
+    Err(Problem::new(Kind::Forbidden, detail))
 }
 
 /// Makes the job, and tells what it is like at its beginning.

@@ -17,7 +17,9 @@ use tokio::sync::watch;
 use tokio::time::{sleep, Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::post::{call, settle, Due, Parcel, Post};
+use super::calls::Calls;
+use super::jobs::{JobMaker, Links};
+use super::post::{settle, Due, Parcel, Post};
 
 /// Between looks while somebody may be told something …
 const LOOK: Duration = Duration::from_millis(500);
@@ -36,6 +38,16 @@ const TOGETHER_MAX: usize = 500;
 pub struct Desk {
     pub backend: Arc<dyn Backend>,
     pub destinations: watch::Receiver<Arc<Destinations>>,
+    pub links: Links,
+}
+
+/// What is known from one look to the next. It can be lost at any time.
+#[derive(Default)]
+struct Memory {
+    posts: BTreeMap<Address, Rc<Post>>,
+    places: Places,
+    calls: Rc<Calls>,
+    jobs: JobMaker,
 }
 
 type Address = (TenantId, String);
@@ -46,7 +58,7 @@ type Together = (String, u8, &'static str);
 
 /// Works until `stop`.
 pub async fn run(desk: Desk, stop: CancellationToken) {
-    let (mut posts, mut places) = (BTreeMap::new(), BTreeMap::new());
+    let mut memory = Memory::default();
     let (mut pause, mut looked_at) = (LOOK, None);
     loop {
         tokio::select! {
@@ -55,7 +67,7 @@ pub async fn run(desk: Desk, stop: CancellationToken) {
             () = sleep(pause) => {}
         }
         // Also without a rule some may be owed something, of one that was there before.
-        let is_seldom = posts.is_empty() && !desk.somebody_is_told();
+        let is_seldom = memory.posts.is_empty() && !desk.somebody_is_told();
         if is_seldom && looked_at.is_some_and(|at: Instant| at.elapsed() < LOOK_SELDOM) {
             continue;
         }
@@ -64,7 +76,7 @@ pub async fn run(desk: Desk, stop: CancellationToken) {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = desk.look(&mut posts, &mut places) => {}
+            () = desk.look(&mut memory) => {}
         }
         // A long list of what cannot be sent is not read all the time.
         pause = LOOK.max(begun.elapsed() * 5);
@@ -79,15 +91,18 @@ impl Desk {
         all.any(|rule| rule.notices().next().is_some())
     }
 
-    async fn look(&self, posts: &mut BTreeMap<Address, Rc<Post>>, places: &mut Places) {
-        let backend = &self.backend;
+    async fn look(&self, memory: &mut Memory) {
+        let (backend, posts) = (&self.backend, &mut memory.posts);
         if !backend.caught_up() || backend.quarantine().is_some() {
             return;
         }
         if backend.leader(ShardId::CATALOG) != Some(backend.node()) {
             return posts.clear();
         }
-        let dues = self.collect(places).await;
+        // Before what is owed: the devices of a job that is addressed here are not among those.
+        let jobs = backend.jobs();
+        let dues = self.collect(&mut memory.places).await;
+        let (for_jobs, dues): (Vec<Due>, Vec<Due>) = dues.into_iter().partition(|due| due.owed.is_job());
         let mut by_address: BTreeMap<Address, Vec<Due>> = BTreeMap::new();
         for due in dues {
             let address = (due.device.tenant, due.owed.to.to_string());
@@ -108,7 +123,7 @@ impl Desk {
             if address.1.is_empty() {
                 for parcel in parcels {
                     for (due, wanted) in parcel.dues.into_iter().zip(parcel.wanted) {
-                        tokio::task::spawn_local(call(backend.clone(), due, wanted));
+                        memory.calls.begin(&backend, due, wanted);
                     }
                 }
                 continue;
@@ -116,6 +131,8 @@ impl Desk {
             let destination = self.destination(&address);
             tokio::task::spawn_local(post.send(backend, destination, (address.1, parcels)));
         }
+        let for_jobs = self.bury(for_jobs).await;
+        memory.jobs.make(self, &jobs, for_jobs).await;
     }
 
     /// What devices owe, as their leaders know it. Those without a leader come later, and so do those for whom there is
@@ -249,13 +266,13 @@ impl Parcel {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use actors::id::{DeviceId, DeviceKey};
     use actors::rules::{Alarm, Change, Owed, Rule, Severity};
 
     use super::*;
 
-    fn due(rule: &str, number: u64) -> Due {
+    pub fn due(rule: &str, number: u64) -> Due {
         let alarm = Alarm {
             number,
             severity: Severity::Warning,

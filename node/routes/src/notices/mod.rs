@@ -4,8 +4,11 @@
 //! What is owed lies with its device, and leaves it only when it has arrived or died. So nothing here matters when a node
 //! ends. One node, which leads the catalog, collects from all: notices that belong together go out together.
 
+mod calls;
 mod clerk;
+mod jobs;
 mod mail;
 mod post;
 
 pub use clerk::{run, Desk};
+pub use jobs::Links;

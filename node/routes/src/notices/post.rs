@@ -11,7 +11,6 @@ use actors::device::{Answer, Command, Event, Section};
 use actors::feed::{Changed, Record, Topic};
 use actors::id::{DeviceKey, ShardId};
 use actors::rules::{AlarmChanged, Owed, RuleAsk, Settled, Way as Wanted};
-use cluster::api::MethodError;
 use futures::{stream, StreamExt as _};
 use node_base::backend::Backend;
 use node_base::destinations::{Destination, Place};
@@ -35,7 +34,7 @@ const AT_ONCE: usize = 16;
 /// Alarms that one request tells one by one.
 const ALARMS_MAX: usize = 1_000;
 /// For a device to write down what became of a notice.
-const DEADLINE: Duration = Duration::from_secs(10);
+pub const DEADLINE: Duration = Duration::from_secs(10);
 
 /// One notice of one device.
 #[derive(Clone, Debug)]
@@ -219,36 +218,6 @@ pub async fn settle(backend: &dyn Backend, dues: &[Due], how: &dyn Fn(Vec<u64>) 
         .buffer_unordered(4 * AT_ONCE)
         .collect::<Vec<()>>()
         .await;
-}
-
-/// Calls a method once: first it is written down that it was called, then it is.
-pub async fn call(backend: Arc<dyn Backend>, due: Due, wanted: Wanted) {
-    let Wanted::Method {
-        name,
-        payload,
-        timeout_ms,
-    } = wanted
-    else {
-        return;
-    };
-    let only = std::slice::from_ref(&due);
-    let begun = "it was called, and no answer is known; it may have run";
-    settle(&*backend, only, &|numbers| Settled::Died(numbers, begun.to_owned())).await;
-    let answered = backend.invoke(None, &due.device, (&name, payload), Duration::from_millis(timeout_ms));
-    match answered.await {
-        Ok(answer) if (200..300).contains(&answer.status) => {
-            settle(&*backend, only, &Settled::Dropped).await;
-        }
-        // It has certainly not reached the device, and is tried again.
-        Err(
-            MethodError::NotConnected
-            | MethodError::NotSubscribed
-            | MethodError::NotHere
-            | MethodError::NotDelivered { .. }
-            | MethodError::Overloaded { .. },
-        ) => settle(&*backend, only, &Settled::Replayed).await,
-        _ => {}
-    }
 }
 
 /// Of one notice its own; of several one that names them all.

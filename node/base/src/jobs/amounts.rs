@@ -5,8 +5,9 @@ use std::time::Duration;
 use actors::time::Timestamp;
 use actors::wire::duration;
 use cluster::catalog::plan::WHOLE;
-use node_base::stamp;
 use serde_json::Value;
+
+use crate::stamp;
 
 /// `1%`, `0.5 %`, or a part of one, as 0.01; in millionths.
 ///

@@ -3,22 +3,18 @@
 use actors::device::jobs::Work;
 use actors::device::{check_message, check_section_write, Message, Policy, Section, SectionWrite, Status, WriteMode};
 use actors::expr::{Expr, Words};
-use actors::id::{DeviceId, ImageId};
+use actors::id::{DeviceId, ImageId, TenantId};
 use actors::time::Timestamp;
 use actors::wire::topic::is_method_name;
 use cluster::admin::CreateJob;
 use cluster::catalog::jobs::LISTED_MAX;
 use cluster::catalog::plan::{Next, Plan, Stop, Target, Wave, WindowPlan, SEEN, WHOLE};
-use node_base::access::permission::Permission;
 use serde::Deserialize;
 use serde_json::{json, Map, Value};
 use utoipa::ToSchema;
 
-use super::amounts;
-use crate::artifacts::LinkView;
-use crate::context::Context;
-use crate::problem::{Kind, Problem};
-use crate::query::bad_filter;
+use super::{amounts, Link, Linked, Mistake};
+use crate::access::permission::Permission;
 
 const DAY: u64 = 86_400;
 const NAME_CHARS_MAX: usize = 128;
@@ -99,27 +95,27 @@ pub struct WindowGiven {
     zone: Option<String>,
 }
 
-fn invalid(detail: impl Into<String>) -> Problem {
-    Problem::new(Kind::InvalidBody, detail.into())
+fn invalid(detail: impl Into<String>) -> Mistake {
+    Mistake::Invalid(detail.into())
 }
 
 /// A condition of devices as text that reads back; empty: all of them.
-pub fn condition(text: &str) -> Result<String, Problem> {
+pub fn condition(text: &str) -> Result<String, Mistake> {
     match text.trim() {
         "" => Err(invalid(
             "the condition is empty; where = \"true\" means all devices, if that is what you want",
         )),
         "true" | "TRUE" => Ok(String::new()),
         text => {
-            let condition = Expr::parse(text, Words::Device).map_err(bad_filter)?;
+            let condition = Expr::parse(text, Words::Device).map_err(Mistake::Condition)?;
             Ok(condition.to_string())
         }
     }
 }
 
 impl JobGiven {
-    /// Checks all of it, and whether whoever asks may do this to one device.
-    pub fn read(self, context: &Context, now: Timestamp, link: &Link<'_>) -> Result<CreateJob, Problem> {
+    /// Checks all of it, but not whether whoever asks may do it: see [`needs`].
+    pub fn read(self, tenant: TenantId, now: Timestamp, link: &Link<'_>) -> Result<CreateJob, Mistake> {
         let told = self.told();
         if !(1..=NAME_CHARS_MAX).contains(&self.name.trim().chars().count()) {
             return Err(invalid("a job's name has 1 to 128 characters"));
@@ -127,7 +123,6 @@ impl JobGiven {
         let until = amounts::until(self.until.as_deref().unwrap_or("7d"), now).map_err(invalid)?;
         let (target, devices) = target(&self.condition, self.devices)?;
         let work = Given { until, link }.work(self.work)?;
-        permit(context, &work)?;
         let done_when = self.done_when.as_deref().map(|text| match text.trim() {
             SEEN => Ok(SEEN.to_owned()),
             text => condition(text).map(|read| if read.is_empty() { "true".to_owned() } else { read }),
@@ -139,7 +134,7 @@ impl JobGiven {
         }
         let silence = self.silence.as_deref().unwrap_or("1h");
         Ok(CreateJob {
-            tenant: context.tenant,
+            tenant,
             name: self.name.trim().to_owned(),
             plan: Plan {
                 target,
@@ -165,7 +160,7 @@ impl JobGiven {
     }
 }
 
-fn target(condition_given: &Option<Value>, devices: Option<Vec<String>>) -> Result<(Target, Vec<DeviceId>), Problem> {
+fn target(condition_given: &Option<Value>, devices: Option<Vec<String>>) -> Result<(Target, Vec<DeviceId>), Mistake> {
     match (condition_given, devices) {
         (Some(Value::Bool(true)), None) => Ok((Target::Where(String::new()), Vec::new())),
         (Some(Value::String(text)), None) => Ok((Target::Where(condition(text)?), Vec::new())),
@@ -176,7 +171,7 @@ fn target(condition_given: &Option<Value>, devices: Option<Vec<String>>) -> Resu
             }
             let read = given.iter().map(|id| {
                 let id = DeviceId::parse(id.trim());
-                id.map_err(|error| Problem::new(Kind::BadDeviceId, error.to_string()))
+                id.map_err(|error| Mistake::DeviceId(error.to_string()))
             });
             let mut devices = read.collect::<Result<Vec<_>, _>>()?;
             devices.sort();
@@ -193,7 +188,7 @@ fn target(condition_given: &Option<Value>, devices: Option<Vec<String>>) -> Resu
     }
 }
 
-pub fn waves(given: Option<Vec<WaveGiven>>) -> Result<Vec<Wave>, Problem> {
+pub fn waves(given: Option<Vec<WaveGiven>>) -> Result<Vec<Wave>, Mistake> {
     let read = given.unwrap_or_default().into_iter().map(|wave| {
         let per_min = wave.rate.as_deref().map(amounts::rate).transpose();
         Ok(Wave {
@@ -219,7 +214,7 @@ pub fn waves(given: Option<Vec<WaveGiven>>) -> Result<Vec<Wave>, Problem> {
     Ok(waves)
 }
 
-fn next(given: Option<&NextGiven>) -> Result<Next, Problem> {
+fn next(given: Option<&NextGiven>) -> Result<Next, Mistake> {
     let done = given.and_then(|next| next.done.as_ref()).map(amounts::share);
     let soak = given.and_then(|next| next.soak.as_deref());
     let soak = soak.map(|soak| amounts::secs("next.soak", soak, 0..=30 * DAY));
@@ -229,14 +224,14 @@ fn next(given: Option<&NextGiven>) -> Result<Next, Problem> {
     })
 }
 
-fn stop(given: &StopGiven) -> Result<Stop, Problem> {
+fn stop(given: &StopGiven) -> Result<Stop, Mistake> {
     Ok(Stop {
         bad: amounts::share(&given.bad).map_err(invalid)?,
         at_least: given.at_least.unwrap_or(1),
     })
 }
 
-fn window(given: &WindowGiven) -> Result<WindowPlan, Problem> {
+fn window(given: &WindowGiven) -> Result<WindowPlan, Mistake> {
     let window = WindowPlan {
         cron: given.cron.trim().to_owned(),
         for_secs: amounts::secs("window.for", &given.lasts, 60..=7 * DAY).map_err(invalid)?,
@@ -247,22 +242,14 @@ fn window(given: &WindowGiven) -> Result<WindowPlan, Problem> {
 }
 
 /// Who makes or steers a job needs whatever one needs to do the same by hand.
-pub fn permit(context: &Context, work: &Work) -> Result<(), Problem> {
-    let needed = match work {
+pub fn needs(work: &Work) -> Permission {
+    match work {
         Work::Twin { .. } | Work::Firmware { .. } | Work::Configure => Permission::TwinsWrite,
         Work::Method { .. } => Permission::MethodsInvoke,
         Work::Message { .. } => Permission::MessagesWrite,
         Work::Status(_) | Work::Delete => Permission::DevicesWrite,
-    };
-    if context.principal.permissions.has(needed) {
-        return Ok(());
     }
-    let detail = format!("the token lacks {}, which this job needs", needed.name());
-    Err(Problem::new(Kind::Forbidden, detail))
 }
-
-/// Where devices fetch an image until that moment.
-pub type Link<'a> = dyn Fn(ImageId, Timestamp) -> Result<LinkView, Problem> + 'a;
 
 struct Given<'a> {
     until: Timestamp,
@@ -272,7 +259,7 @@ struct Given<'a> {
 const KNOWN: &str = "twin, method, message, status, delete or firmware";
 
 impl Given<'_> {
-    fn work(&self, mut given: Map<String, Value>) -> Result<Work, Problem> {
+    fn work(&self, mut given: Map<String, Value>) -> Result<Work, Mistake> {
         // The parts of a twin may stand there directly.
         if given.contains_key("desired") || given.contains_key("tags") {
             let sections = ["desired", "tags"].into_iter();
@@ -300,7 +287,7 @@ impl Given<'_> {
         }
     }
 
-    fn firmware(&self, given: FirmwareGiven) -> Result<Work, Problem> {
+    fn firmware(&self, given: FirmwareGiven) -> Result<Work, Mistake> {
         let id = ImageId::parse(&given.artifact.trim().to_ascii_lowercase());
         let id = id.ok_or_else(|| {
             invalid("do.firmware.artifact is sha256: and 64 digits, as `holdfast artifact list` has it")
@@ -313,8 +300,8 @@ impl Given<'_> {
         let (url, size) = match (given.url, given.size) {
             (Some(url), size) => (url, size),
             (None, _) => {
-                let link = (self.link)(id, self.until)?;
-                (link.url, Some(link.size))
+                let Linked { url, size } = (self.link)(id, self.until)?;
+                (url, Some(size))
             }
         };
         let mut settings = json!({ "version": given.version.trim(),  "url": url, "sha256": id.digits() });
@@ -368,12 +355,12 @@ struct TwinGiven {
     desired: Option<Value>,
 }
 
-fn parts<T: serde::de::DeserializeOwned>(name: &str, value: Value) -> Result<T, Problem> {
+fn parts<T: serde::de::DeserializeOwned>(name: &str, value: Value) -> Result<T, Mistake> {
     serde_json::from_value(value).map_err(|error| invalid(format!("do.{name}: {error}")))
 }
 
-fn twin(given: &TwinGiven) -> Result<Work, Problem> {
-    let section = |section: Section, value: &Option<Value>| -> Result<Option<String>, Problem> {
+fn twin(given: &TwinGiven) -> Result<Work, Mistake> {
+    let section = |section: Section, value: &Option<Value>| -> Result<Option<String>, Mistake> {
         let Some(value) = value else { return Ok(None) };
         let write = SectionWrite {
             section,
@@ -394,10 +381,10 @@ fn twin(given: &TwinGiven) -> Result<Work, Problem> {
     }
 }
 
-fn method(given: MethodGiven) -> Result<Work, Problem> {
+fn method(given: MethodGiven) -> Result<Work, Mistake> {
     if !is_method_name(&given.name) {
         let detail = "do.method.name has 1 to 128 of the characters of device ids and is not `res`";
-        return Err(Problem::new(Kind::BadMethodName, detail));
+        return Err(Mistake::MethodName(detail.to_owned()));
     }
     let payload = given.payload.unwrap_or_default().to_string();
     if payload.len() > 16 * 1024 {
@@ -411,7 +398,7 @@ fn method(given: MethodGiven) -> Result<Work, Problem> {
     })
 }
 
-fn message(given: MessageGiven) -> Result<Work, Problem> {
+fn message(given: MessageGiven) -> Result<Work, Mistake> {
     let (body, content_type) = match given.body {
         Value::String(text) => (text.into_bytes(), given.content_type),
         json => {
