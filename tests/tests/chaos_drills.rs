@@ -216,7 +216,11 @@ fn each_crossing_is_one_alarm_while_everybody_dies() {
     let (said, code) = bench.verdict(&drill, &["--brief"], "");
     assert_eq!(code, Some(0), "{said}");
     let result = bench.result();
-    assert_eq!(ruling(&result, "one_alarm")["holds"], "yes", "{result:#}");
+    let ruling = ruling(&result, "one_alarm");
+    assert_eq!(ruling["holds"], "yes", "{result:#}");
+    for judged in ["notices", "patches of twins"] {
+        assert!(ruling.to_string().contains(judged), "{ruling:#}");
+    }
 }
 
 /// Somebody deletes a device behind the drill's back: what it was acknowledged is gone, and the

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use simulator::audit::{Fact, Findings, Restored};
 
 pub use facts::{Bucket, Facts, Position, BUCKET_US, SERVED_US};
-pub use one_alarm::Alarms;
+pub use one_alarm::{Alarms, Effects};
 
 /// Breaches told in full; the counts are always complete.
 pub const TOLD_MAX: usize = 50;

@@ -67,6 +67,7 @@ fn alarms(owed: &[u64], raised: &[u64]) -> Alarms {
     Alarms {
         owed: all(owed),
         raised: all(raised),
+        ..Alarms::default()
     }
 }
 
@@ -76,6 +77,23 @@ fn an_alarm_that_is_missing_or_came_twice_is_caught() {
         let mut evidence = sound();
         evidence.alarms = Some(Ok(alarms(owed, raised)));
         assert_eq!(broken(&evidence), BTreeMap::from([("one_alarm".to_owned(), 1)]));
+    }
+}
+
+#[test]
+fn a_notice_that_is_missing_and_a_patch_that_came_twice_are_caught() {
+    let effects = |done: u64| Effects {
+        done: [("pump".to_owned(), done)].into(),
+        ..Effects::of(&[("pump".to_owned(), (2, 1))].into(), 1, 1)
+    };
+    for (notices, patches, breaches) in [(3, 3, None), (2, 3, Some(&1)), (3, 4, Some(&1))] {
+        let mut evidence = sound();
+        evidence.alarms = Some(Ok(Alarms {
+            notices: Some(effects(notices)),
+            patches: Some(effects(patches)),
+            ..alarms(&[3, 9], &[3, 9])
+        }));
+        assert_eq!(broken(&evidence).get("one_alarm"), breaches);
     }
 }
 

@@ -22,12 +22,15 @@ pub struct Drill {
     /// Same seed, same faults at the same times, same load.
     #[serde(default = "one")]
     pub seed: u64,
+    /// With more devices than this, by `--devices`, each sends so much less often that all together send no more.
+    #[serde(default)]
+    pub slower_beyond: Option<u32>,
     #[serde(default)]
     pub cluster: ClusterWish,
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     pub workload: toml::Table,
     /// A rule that watches the drill's devices, with the keys of a file for `holdfast rule put`; whether each crossing
-    /// was one alarm is judged.
+    /// was one alarm is judged, and so are its patches of tags and its notices to `webhook = "drill"`.
     #[serde(default)]
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     pub rule: Option<toml::Table>,

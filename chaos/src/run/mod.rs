@@ -12,12 +12,15 @@ mod measure;
 mod observe;
 mod observer;
 mod others;
+mod receiver;
 mod result;
 mod rule;
 mod stage;
 mod verdict;
 
 use std::path::PathBuf;
+
+use simulator::scenario::Span;
 
 use crate::drill::Drill;
 use crate::site::{Site, SiteError};
@@ -27,7 +30,9 @@ pub use after::active;
 pub use course::run;
 pub use observe::{observe, observe_each};
 pub use others::{By, Cause};
+pub use receiver::Receiver;
 pub use result::{DrillResult, FaultRecord, Impacts, Measured, Phase, Silence, Times, Verdict};
+pub use rule::tells_drill;
 
 /// What a drill is told beside its file.
 pub struct Options {
@@ -51,6 +56,8 @@ pub struct Environment {
     pub warden: Handle,
     /// What the environment lacks, and why.
     pub notes: Vec<String>,
+    /// Takes the notices of the drill's rule, where the cluster is the drill's own.
+    pub receiver: Option<Receiver>,
 }
 
 /// Who watches.
@@ -80,8 +87,11 @@ pub enum DrillError {
     Load(String),
 }
 
-/// The drill with fleets of `devices` in all; rates of single fleets stay.
+/// The drill with fleets of `devices` in all; each sends as often as before, unless they are more than `slower_beyond`.
 pub fn scale(drill: &mut Drill, devices: u32) {
+    if let Some(most) = drill.slower_beyond.filter(|most| (1..devices).contains(most)) {
+        stretch(&mut drill.workload, f64::from(devices) / f64::from(most));
+    }
     let Some(toml::Value::Array(fleets)) = drill.workload.get_mut("fleet") else {
         return;
     };
@@ -91,6 +101,18 @@ pub fn scale(drill: &mut Drill, devices: u32) {
         let part = (count(fleet) * i64::from(devices) / whole.max(1)).max(1);
         if let toml::Value::Table(fleet) = fleet {
             fleet.insert("count".into(), toml::Value::Integer(part));
+        }
+    }
+}
+
+/// Lengthens the `interval` of every stream of the workload's own profiles.
+fn stretch(workload: &mut toml::Table, times: f64) {
+    let profiles = workload.get_mut("profile").and_then(toml::Value::as_table_mut);
+    let streams = profiles.into_iter().flat_map(|profiles| profiles.iter_mut());
+    let streams = streams.filter_map(|(_, profile)| profile.get_mut("stream")?.as_array_mut());
+    for interval in streams.flatten().filter_map(|stream| stream.get_mut("interval")) {
+        if let Some(Ok(Span(former))) = interval.as_str().map(str::parse) {
+            *interval = format!("{}ms", former.mul_f64(times).as_millis()).into();
         }
     }
 }

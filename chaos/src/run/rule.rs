@@ -5,37 +5,66 @@ use std::time::{Duration, Instant};
 
 use serde_json::{json, Value};
 
-use crate::check::Alarms;
+use super::receiver::{Receiver, DESTINATION};
+use crate::check::{Alarms, Effects};
 use crate::site::{Http, SiteNode};
 
-/// Every node has to know the rule before the first message comes.
-const KNOWN_AFTER: Duration = Duration::from_secs(2);
 const DEADLINE: Duration = Duration::from_secs(20);
 /// A trial may read a million messages.
 const TRIAL_DEADLINE: Duration = Duration::from_secs(70);
+/// Devices of one trial, while it can tell all of their alarms.
+const TRIED_MAX: usize = 400;
+/// Twins that are read at once.
+const READERS: usize = 16;
 /// Ended alarms that a node tells of one device.
 const ENDED_MAX: usize = 32;
+/// Notices are waited for until none has come for so long.
+const NOTICES_PATIENCE: Duration = Duration::from_secs(70);
+const POLL: Duration = Duration::from_millis(300);
 
 pub struct Watch {
     name: String,
+    prefix: String,
+    rule: Value,
+}
+
+/// How many alarms of a device were raised, and how many of them have ended.
+type Crossings = BTreeMap<String, (u64, u64)>;
+
+/// Whether a drill's rule tells the drill's own webhook.
+pub fn tells_drill(rule: &toml::Table) -> bool {
+    let rule = json!(rule);
+    count(&rule["then"], is_drills) + count(&rule["after"], is_drills) > 0
 }
 
 impl Watch {
-    /// `prefix`: of the drill's devices.
+    /// `prefix`: of the drill's devices. Without a receiver the rule does not tell it.
     ///
     /// # Errors
     /// Nobody takes the rule.
-    pub fn begin(http: &Http, nodes: &[SiteNode], rule: &toml::Table, prefix: &str) -> Result<Self, String> {
+    pub fn begin(
+        (http, nodes): (&Http, &[SiteNode]),
+        rule: &toml::Table,
+        prefix: &str,
+        receiver: Option<&Receiver>,
+    ) -> Result<Self, String> {
         let mut rule = json!(rule);
-        let own = rule["where"]
-            .as_str()
-            .map_or(String::new(), |own| format!(" AND ({own})"));
-        rule["where"] = json!(format!("id LIKE '{prefix}%'{own}"));
+        rule["where"] = narrowed(&rule, &format!("id LIKE '{prefix}%'"));
+        for key in ["then", "after"] {
+            if let Some(actions) = rule.get_mut(key).and_then(Value::as_array_mut) {
+                actions.retain(|action| receiver.is_some() || !is_drills(action));
+            }
+        }
         let watch = Self {
             name: format!("{prefix}-watch"),
+            prefix: prefix.to_owned(),
+            rule,
         };
-        ask(http, nodes, ("PUT", &watch.path("")), Some(&rule))?;
-        std::thread::sleep(KNOWN_AFTER);
+        ask(http, nodes, ("PUT", &watch.path("")), Some(&watch.rule))?;
+        // Every node has to know the rule before the first message comes.
+        for node in nodes.chunks(1) {
+            ask(http, node, ("GET", &watch.path("")), None)?;
+        }
         Ok(watch)
     }
 
@@ -43,55 +72,152 @@ impl Watch {
         format!("/api/v1/rules/{}{rest}", self.name)
     }
 
-    /// Compares what was raised with what the rule finds in the stored messages, and deletes the rule.
+    /// Compares what was raised, told and done with what the rule finds in the stored messages, and deletes the rule.
     ///
     /// # Errors
     /// It cannot be told.
-    pub fn end(self, http: &Http, nodes: &[SiteNode]) -> Result<Alarms, String> {
-        let compared = self.compare(http, nodes);
+    pub fn end(self, (http, nodes): (&Http, &[SiteNode]), receiver: Option<&Receiver>) -> Result<Alarms, String> {
+        let compared = self.compare((http, nodes), receiver);
         ask(http, nodes, ("DELETE", &self.path("")), None)?;
         compared
     }
 
-    fn compare(&self, http: &Http, nodes: &[SiteNode]) -> Result<Alarms, String> {
-        let trial = ask(
-            http,
-            nodes,
-            ("POST", &self.path("/test?from=-1d&timeout_ms=60000")),
-            None,
-        )?;
-        let found = items(&trial);
-        if trial["is_complete"] != true || trial["alarms"].as_u64() != Some(found.len() as u64) {
-            return Err("there were too many messages or alarms to look at all".to_owned());
-        }
-        let mut alarms = Alarms::default();
-        for alarm in found.iter().filter_map(raised) {
-            *alarms.owed.entry(alarm).or_default() += 1;
+    fn compare(&self, (http, nodes): (&Http, &[SiteNode]), receiver: Option<&Receiver>) -> Result<Alarms, String> {
+        let path = format!("/api/v1/devices?where=id LIKE '{}%25'", self.prefix);
+        let devices = pages(http, nodes, &path)?;
+        let mut devices: Vec<&str> = devices.iter().filter_map(|device| device["id"].as_str()).collect();
+        devices.sort_unstable();
+        let (mut alarms, mut crossings) = (Alarms::default(), Crossings::new());
+        for alarm in self.tried(http, nodes, &devices)? {
+            let Some(at) = raised(&alarm) else { continue };
+            let (begun, ended) = crossings.entry(at.0.clone()).or_default();
+            *begun += 1;
+            *ended += u64::from(!alarm["ended_at"].is_null());
+            *alarms.owed.entry(at).or_default() += 1;
         }
         let mut ended: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for state in ["pending,active,acknowledged,snoozed,latched", "cleared"] {
-            let mut cursor = String::new();
-            loop {
-                let path = format!("/api/v1/alarms?rule={}&state={state}&limit=1000{cursor}", self.name);
-                let page = ask(http, nodes, ("GET", &path), None)?;
-                for (device, at) in items(&page).iter().filter_map(raised) {
-                    if state == "cleared" {
-                        ended.entry(device.clone()).or_default().push(at.clone());
-                    }
-                    *alarms.raised.entry((device, at)).or_default() += 1;
+            let path = format!("/api/v1/alarms?rule={}&state={state}", self.name);
+            for (device, at) in pages(http, nodes, &path)?.iter().filter_map(raised) {
+                if state == "cleared" {
+                    ended.entry(device.clone()).or_default().push(at.clone());
                 }
-                match page["next"].as_str() {
-                    Some(next) => cursor = format!("&cursor={next}"),
-                    None => break,
-                }
+                *alarms.raised.entry((device, at)).or_default() += 1;
             }
         }
         // Older ones are forgotten.
-        for (device, all) in ended.iter().filter(|(_, all)| all.len() >= ENDED_MAX) {
-            let oldest = all.iter().min();
-            alarms.owed.retain(|(of, at), _| of != device || Some(at) >= oldest);
-        }
+        ended.retain(|_, all| all.len() >= ENDED_MAX);
+        let oldest = |device: &String| ended.get(device).and_then(|all| all.iter().min());
+        alarms.owed.retain(|(device, at), _| Some(at) >= oldest(device));
+        alarms.patches = self.patches((http, nodes), &devices, &crossings)?;
+        alarms.notices = receiver.map(|receiver| self.notices(receiver, &crossings));
         Ok(alarms)
+    }
+
+    /// The alarms that the rule finds in the stored messages of these devices, which are in order.
+    fn tried(&self, http: &Http, nodes: &[SiteNode], mut devices: &[&str]) -> Result<Vec<Value>, String> {
+        if self.rule.get("per").is_some() {
+            return Err("alarms of groups are not compared".to_owned());
+        }
+        let (mut found, mut most) = (Vec::new(), TRIED_MAX);
+        while !devices.is_empty() {
+            let (some, rest) = devices.split_at(most.min(devices.len()));
+            let mut rule = self.rule.clone();
+            rule["where"] = narrowed(
+                &rule,
+                &format!("id >= '{}' AND id <= '{}'", some[0], some[some.len() - 1]),
+            );
+            let path = self.path("/test?from=-1d&timeout_ms=60000");
+            let trial = ask(http, nodes, ("POST", &path), Some(&rule))?;
+            if trial["is_complete"] == true && trial["alarms"] == items(&trial).len() {
+                found.extend_from_slice(items(&trial));
+                devices = rest;
+            } else if some.len() > 1 {
+                most = some.len() / 2;
+            } else {
+                return Err("there were too many messages or alarms to look at all".to_owned());
+            }
+        }
+        Ok(found)
+    }
+
+    /// Each patch raises the version of the tags by one. `None`: the rule patches no tags.
+    fn patches(
+        &self,
+        (http, nodes): (&Http, &[SiteNode]),
+        devices: &[&str],
+        crossings: &Crossings,
+    ) -> Result<Option<Effects>, String> {
+        let [then, after] = ["then", "after"].map(|key| count(&self.rule[key], |it| it["twin"]["tags"].is_object()));
+        if then + after == 0 {
+            return Ok(None);
+        }
+        let mut effects = Effects::of(crossings, then, after);
+        std::thread::scope(|scope| {
+            let mut readers = Vec::new();
+            for some in devices.chunks(devices.len().div_ceil(READERS).max(1)) {
+                let http = http.again().map_err(|error| error.to_string())?;
+                readers.push(scope.spawn(move || tag_versions(&http, nodes, some)));
+            }
+            for reader in readers {
+                effects
+                    .done
+                    .extend(reader.join().map_err(|_| "a reader of twins panicked")??);
+            }
+            Ok(Some(effects))
+        })
+    }
+
+    /// Waits for those that are still on their way.
+    fn notices(&self, receiver: &Receiver, crossings: &Crossings) -> Effects {
+        let [then, after] = ["then", "after"].map(|key| count(&self.rule[key], is_drills));
+        let mut effects = Effects::of(crossings, then, then + after);
+        let mut heard_at = Instant::now();
+        while effects.is_short() && heard_at.elapsed() < NOTICES_PATIENCE {
+            std::thread::sleep(POLL);
+            let heard = receiver.heard();
+            if heard != effects.done {
+                (effects.done, heard_at) = (heard, Instant::now());
+            }
+        }
+        effects
+    }
+}
+
+fn tag_versions(http: &Http, nodes: &[SiteNode], devices: &[&str]) -> Result<Vec<(String, u64)>, String> {
+    let read = devices.iter().map(|device| {
+        let twin = ask(http, nodes, ("GET", &format!("/api/v1/devices/{device}/twin")), None)?;
+        let version = twin["versions"]["tags"].as_u64().unwrap_or_default();
+        Ok(((*device).to_owned(), version))
+    });
+    read.collect()
+}
+
+fn is_drills(action: &Value) -> bool {
+    action["webhook"] == DESTINATION
+}
+
+fn count(actions: &Value, is: impl Fn(&Value) -> bool) -> u64 {
+    let actions = actions.as_array().into_iter().flatten();
+    actions.filter(|action| is(action)).count() as u64
+}
+
+/// The rule's `where`, for fewer devices.
+fn narrowed(rule: &Value, condition: &str) -> Value {
+    let own = rule["where"].as_str().map(|own| format!(" AND ({own})"));
+    format!("{condition}{}", own.unwrap_or_default()).into()
+}
+
+/// The items of all pages of a list.
+fn pages(http: &Http, nodes: &[SiteNode], path: &str) -> Result<Vec<Value>, String> {
+    let (mut all, mut cursor) = (Vec::new(), String::new());
+    loop {
+        let page = ask(http, nodes, ("GET", &format!("{path}&limit=1000{cursor}")), None)?;
+        all.extend_from_slice(items(&page));
+        match page["next"].as_str() {
+            Some(next) => cursor = format!("&cursor={next}"),
+            None => return Ok(all),
+        }
     }
 }
 
@@ -118,7 +244,7 @@ fn ask(http: &Http, nodes: &[SiteNode], (method, path): (&str, &str), body: Opti
         if Instant::now() >= end {
             break;
         }
-        std::thread::sleep(Duration::from_millis(300));
+        std::thread::sleep(POLL);
     }
     Err(format!("the drill's rule: {why}"))
 }

@@ -119,7 +119,7 @@ impl<'a> Course<'a> {
         let watch = drill
             .rule
             .as_ref()
-            .map(|rule| Watch::begin(&http, &nodes, rule, &options.prefix));
+            .map(|rule| Watch::begin((&http, &nodes), rule, &options.prefix, environment.receiver.as_ref()));
         let watch = watch.transpose().map_err(DrillError::Load)?;
         let stage = Stage::new();
         let failed = |source| DrillError::Out {
@@ -285,7 +285,8 @@ impl<'a> Course<'a> {
             );
         }
         let watch = self.watch.take();
-        self.alarms = watch.map(|watch| watch.end(&self.http, &self.environment.site.current()));
+        let (nodes, receiver) = (self.environment.site.current(), self.environment.receiver.as_ref());
+        self.alarms = watch.map(|watch| watch.end((&self.http, &nodes), receiver));
         self.causes.append(&mut self.others.causes);
         let sightings = self.observer.take().map_or_else(Vec::new, Observer::finish);
         let began = self.began_unix_us;

@@ -176,6 +176,7 @@ pub fn existing(site: Site, log: &Path, who: &Who) -> Result<Environment, Failur
         site,
         warden,
         notes: Vec::new(),
+        receiver: None,
     })
 }
 
@@ -321,7 +322,12 @@ pub fn own(
     warden
         .site(&site)
         .map_err(|error| harness("the warden is gone", &error))?;
-    Ok(Environment { site, warden, notes })
+    Ok(Environment {
+        site,
+        warden,
+        notes,
+        receiver: None,
+    })
 }
 
 /// Each node has a clock of its own, of which some are wrong from the first start on.

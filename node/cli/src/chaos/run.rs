@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chaos::drill::{Loaded, View};
-use chaos::run::{observe_each, scale, Environment, Options, Screen};
+use chaos::run::{observe_each, scale, tells_drill, Environment, Options, Receiver, Screen};
 use chaos::site::Site;
 use chaos::warden::{elsewhere, Who};
 use clap::Args;
@@ -140,6 +140,16 @@ fn drill(
     environment: &mut Environment,
     screen: &Bench,
 ) -> Result<chaos::run::DrillResult, Failure> {
+    if loaded.drill.rule.as_ref().is_some_and(tells_drill) {
+        if args.reach.dir.is_some() || args.reach.url.is_some() {
+            let note = "notices are not judged: only a cluster of the drill's own is given a destination for them";
+            environment.notes.push(note.to_owned());
+        } else {
+            let receiver = Receiver::of(&environment.site);
+            let failed = |error| Failure::new(Exit::Harness, "nobody would take the drill's notices").because(error);
+            environment.receiver = Some(receiver.map_err(failed)?);
+        }
+    }
     std::env::set_var(TOKEN_ENV, &environment.site.token);
     let run = u32::try_from(unix_us() / 1_000_000 - 1_704_067_200).unwrap_or(u32::MAX);
     let options = Options {
