@@ -1,7 +1,9 @@
 //! `holdfast table …`: values that rules look up, as spreadsheets have them.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use actors::expr::{Name, Words};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Map, Value};
@@ -60,6 +62,7 @@ pub async fn run(command: TableCommand, output: Output) -> Result<(), Failure> {
             let rows = read(&file).map_err(|error| {
                 Failure::new(Exit::BadInput, format!("{} is refused", file.display())).because(error)
             })?;
+            mixed(&rows).iter().for_each(|doubt| output::warn(doubt));
             let count = rows.as_array().map_or(1, Vec::len);
             let answer = call(&target, Method::PUT, &path(&name), vec![], Some((JSON, rows))).await?;
             match output {
@@ -121,6 +124,39 @@ fn read(file: &Path) -> Result<Value, BadTable> {
     Ok(Value::Array(all))
 }
 
+/// Names the first text of each column that has numbers too: it compares with no number, and nobody would notice.
+fn mixed(rows: &Value) -> Vec<String> {
+    let rows = rows.as_array().into_iter().flatten().filter_map(Value::as_object);
+    let mut columns: BTreeMap<&String, (bool, Option<(usize, &Value)>)> = BTreeMap::new();
+    for (number, row) in (1..).zip(rows) {
+        for (name, value) in row {
+            let (has_numbers, text) = columns.entry(name).or_default();
+            *has_numbers |= value.is_number();
+            *text = text.or(value.is_string().then_some((number, value)));
+        }
+    }
+    // The column that says which devices a row is for may have both.
+    columns.retain(|name, (has_numbers, _)| *has_numbers && Name::parse_list(name, Words::Device).is_err());
+    let doubts = columns.into_iter().filter_map(|(name, (_, text))| {
+        let (number, text) = text?;
+        Some(format!(
+            "row {number}: {name} is the text {text}, and a number in other rows; a rule that compares it with a \
+             number raises no alarm for these devices"
+        ))
+    });
+    doubts.collect()
+}
+
+/// Without the spaces between thousands and the minus sign that spreadsheets may write.
+fn plain(cell: &str) -> String {
+    let cell = cell.replace('\u{2212}', "-");
+    let mut groups = cell.split(['\u{a0}', '\u{202f}']).skip(1);
+    match groups.all(|group| group.chars().take_while(char::is_ascii_digit).count() == 3) {
+        true => cell.replace(['\u{a0}', '\u{202f}'], ""),
+        false => cell,
+    }
+}
+
 /// Numbers as people write them where the file comes from.
 fn value(cell: &str, separator: char) -> Result<Value, String> {
     match cell.to_ascii_lowercase().as_str() {
@@ -128,18 +164,23 @@ fn value(cell: &str, separator: char) -> Result<Value, String> {
         "false" => return Ok(Value::Bool(false)),
         _ => {}
     }
-    let digits = cell.trim_start_matches('-');
+    let number = plain(cell);
+    let digits = number.strip_prefix('-').unwrap_or(&number);
+    // With its sign, as spreadsheets write it: 1E5 may be a code.
+    let exponent = ["E+", "E-", "e+", "e-"].iter().find_map(|mark| digits.split_once(mark));
+    let exponent = exponent.filter(|(_, power)| power.parse::<u8>().is_ok());
+    let digits = exponent.map_or(digits, |(digits, _)| digits);
     let is_number = |text: &str| {
         let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
         let all = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
         all(whole) && all(fraction) && (whole == "0" || !whole.starts_with('0'))
     };
     if is_number(digits) {
-        return serde_json::from_str(cell).map_err(|error| error.to_string());
+        return serde_json::from_str(&number).map_err(|error| error.to_string());
     }
     // Where semicolons separate cells, commas stand before fractions.
     if separator != ',' && digits.matches(',').count() == 1 && is_number(&digits.replace(',', ".")) {
-        return serde_json::from_str(&cell.replace(',', ".")).map_err(|error| error.to_string());
+        return serde_json::from_str(&number.replace(',', ".")).map_err(|error| error.to_string());
     }
     let is_odd = digits.contains(',') && digits.chars().all(|c| c.is_ascii_digit() || ",.' ".contains(c));
     match is_odd {
@@ -171,6 +212,33 @@ mod tests {
         ] {
             assert_eq!(read_text(text), Ok(expected.clone()), "{text}");
         }
+    }
+
+    #[test]
+    fn numbers_are_numbers_as_spreadsheets_write_them() {
+        for (cell, expected) in [
+            ("8.0E+01", 80.0),
+            ("8,5E-01", 0.85),
+            ("\u{2212}3", -3.0),
+            ("1\u{a0}234,5", 1234.5),
+        ] {
+            assert_eq!(
+                value(cell, ';').map(|value| value.as_f64()),
+                Ok(Some(expected)),
+                "{cell}"
+            );
+        }
+        assert_eq!(value("1E5", ';'), Ok(json!("1E5")));
+    }
+
+    #[test]
+    fn text_among_numbers_is_named() {
+        let rows = read_text("id,max,note\n7,80,a\npump,#DIV/0!,b\n").expect("a table");
+        let doubts = mixed(&rows);
+        assert!(
+            doubts.len() == 1 && doubts[0].starts_with("row 2: max is the text"),
+            "{doubts:?}"
+        );
     }
 
     #[test]
