@@ -127,10 +127,11 @@ fn read(file: &Path) -> Result<Value, BadTable> {
 /// Names the first text of each column that has numbers too: it compares with no number, and nobody would notice.
 fn mixed(rows: &Value) -> Vec<String> {
     let rows = rows.as_array().into_iter().flatten().filter_map(Value::as_object);
-    let mut columns: BTreeMap<&String, (bool, Option<(usize, &Value)>)> = BTreeMap::new();
+    // Whether a column has numbers, and its first text with the number of its row.
+    let mut columns = BTreeMap::new();
     for (number, row) in (1..).zip(rows) {
         for (name, value) in row {
-            let (has_numbers, text) = columns.entry(name).or_default();
+            let (has_numbers, text) = columns.entry(name).or_insert((false, None));
             *has_numbers |= value.is_number();
             *text = text.or(value.is_string().then_some((number, value)));
         }
