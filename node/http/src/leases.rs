@@ -14,7 +14,7 @@ use super::problem::{Kind, Problem};
 
 /// # Errors
 /// 403 where drills are not allowed.
-fn allowed(context: &Context) -> Result<Arc<Faults>, Problem> {
+pub(super) fn allowed(context: &Context) -> Result<Arc<Faults>, Problem> {
     let faults = context.app.backend.faults().filter(|faults| faults.allowed());
     faults.ok_or_else(|| {
         Problem::new(

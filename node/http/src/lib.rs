@@ -23,6 +23,7 @@ mod cursor;
 mod deliveries;
 mod devices;
 mod dps;
+mod drills;
 mod enrollments;
 mod etag;
 mod events;

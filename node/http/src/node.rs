@@ -21,7 +21,7 @@ use super::respond::{bad_param, number};
 
 /// # Errors
 /// 503 while the node starts.
-fn control(context: &Context) -> Result<Arc<Control>, Problem> {
+pub(super) fn control(context: &Context) -> Result<Arc<Control>, Problem> {
     let control = context.app.control.get().cloned();
     control.ok_or_else(|| Problem::new(Kind::NotReady, "the node is still starting; ask again in a moment"))
 }
@@ -200,7 +200,7 @@ pub async fn lines(context: Context) -> Result<HttpResponse, Problem> {
 }
 
 /// Runs what asks the disk on a thread that may wait.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
     web::block(work)
         .await
         .map_err(|_| Problem::new(Kind::Internal, "the node is too busy to look at itself; ask again"))

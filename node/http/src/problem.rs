@@ -85,6 +85,7 @@ kinds! {
     RouteNotFound = 404 "route-not-found" "The tenant has no such route";
     RuleNotFound = 404 "rule-not-found" "The tenant has no such rule or table";
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notice";
+    RunNotFound = 404 "run-not-found" "The node knows no such run of a drill";
     ShardNotFound = 404 "shard-not-found" "The cluster has no such shard";
     NotConnected = 404 "not-connected" "The device is not connected";
     NotSubscribed = 404 "not-subscribed" "The device does not listen for its methods";
@@ -96,6 +97,7 @@ kinds! {
     MessageIdTaken = 409 "message-id-taken" "Another message has this id";
     ClusterConflict = 409 "cluster-conflict" "The cluster does not allow this as it is now";
     LeasesFull = 409 "leases-full" "The node holds as many fault leases as it may";
+    DrillRunning = 409 "drill-running" "Another drill has not ended";
     NoDepot = 409 "no-depot" "No backups are made here";
     PreconditionFailed = 412 "precondition-failed" "The condition does not hold";
     TooLarge = 413 "too-large" "The document is too large";

@@ -13,8 +13,8 @@ use super::auth::{authenticate, guard, Needs};
 use super::problem::{Kind, Problem};
 use super::{
     alarms, artifacts, audit, azure, backups, cluster, configurations, console, copies, credentials, deliveries,
-    devices, dps, enrollments, events, feeds, forwards, history, ingest, jobs, leases, membership, messages, methods,
-    node, policies, probes, query, rewrap, rules, series, session, telemetry, tenants, tokens, trials, twin,
+    devices, dps, drills, enrollments, events, feeds, forwards, history, ingest, jobs, leases, membership, messages,
+    methods, node, policies, probes, query, rewrap, rules, series, session, telemetry, tenants, tokens, trials, twin,
 };
 
 macro_rules! resources {
@@ -186,6 +186,10 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/backups/shards/{shard}/base" { get Token(BackupCopy) => copies::base }
     "/v1/chaos/leases" { get Token(ClusterRead) => leases::list, delete Token(ChaosWrite) => leases::heal_all }
     "/v1/chaos/leases/{id}" { put Token(ChaosWrite) => leases::put, delete Token(ChaosWrite) => leases::heal }
+    "/v1/chaos/drills" { get Token(ClusterRead) => drills::list }
+    "/v1/chaos/runs" { get Token(ClusterRead) => drills::runs, post Token(ChaosWrite) => drills::start }
+    "/v1/chaos/runs/{id}" { get Token(ClusterRead) => drills::get }
+    "/v1/chaos/runs/{id}/stop" { post Token(ChaosWrite) => drills::stop }
     "/v1/node" { get Token(NodeRead) => node::get }
     "/v1/node/config" { get Token(NodeRead) => node::config }
     "/v1/node/reload" { post Token(NodeWrite) => node::reload }

@@ -1,8 +1,10 @@
 //! `chaos list`: the catalogue of faults, and the drills that ship.
 
-use chaos::catalogue::{self, Entry, Sort};
-use chaos::drill::{parse, shipped};
+use chaos::catalogue::{self, Entry, Mechanism, Sort};
+use chaos::drill::model::ClusterWish;
+use chaos::drill::{parse, plan, shipped, Drill};
 use clap::Args;
+use node_base::drills::ShippedDrill;
 use serde_json::json;
 
 use crate::failure::{Exit, Failure};
@@ -29,10 +31,7 @@ fn both(with_faults: bool, with_drills: bool, output: Output) {
     if output == Output::Json {
         let faults: Vec<_> = catalogue::all().filter(|_| with_faults).map(fault).collect();
         let drills: Vec<_> = drills().into_iter().filter(|_| with_drills).collect();
-        let drills = drills
-            .into_iter()
-            .map(|(name, title, teaches)| json!({ "name": name, "title": title, "teaches": teaches }));
-        output::json(&json!({ "faults": faults, "drills": drills.collect::<Vec<_>>() }));
+        output::json(&json!({ "faults": faults, "drills": drills }));
         return;
     }
     if with_faults {
@@ -47,17 +46,34 @@ fn both(with_faults: bool, with_drills: bool, output: Output) {
         output::table(&["fault", "by", "scope", "does"], rows.collect());
     }
     if with_drills {
-        let rows = drills().into_iter().map(|(name, title, _)| vec![name, title]);
+        let rows = drills().into_iter().map(|drill| vec![drill.name, drill.title]);
         output::table(&["drill", "what happens"], rows.collect());
     }
 }
 
-fn drills() -> Vec<(String, String, String)> {
+fn drills() -> Vec<ShippedDrill> {
     let told = |(name, text): &(&str, &str)| {
-        let loaded = parse(std::path::Path::new(name), (*text).to_owned()).ok()?;
-        Some(((*name).to_owned(), loaded.drill.title, loaded.drill.teaches))
+        let drill = parse(std::path::Path::new(name), (*text).to_owned()).ok()?.drill;
+        Some(ShippedDrill {
+            name: (*name).to_owned(),
+            anywhere: runs_anywhere(&drill),
+            title: drill.title,
+            teaches: drill.teaches,
+        })
     };
     shipped::ALL.iter().filter_map(told).collect()
+}
+
+/// Whether any local cluster will do, and has the same files, certificates and members afterwards.
+fn runs_anywhere(drill: &Drill) -> bool {
+    use Mechanism::{Fleet, Lease, Proxy, Signal};
+    let is_any_cluster = drill.cluster
+        == ClusterWish {
+            env: drill.cluster.env.clone(),
+            ..ClusterWish::default()
+        };
+    let mut faults = plan(drill, drill.seed).into_iter();
+    is_any_cluster && faults.all(|fault| matches!(fault.entry.mechanism, Signal | Lease | Proxy | Fleet))
 }
 
 fn fault(entry: &'static Entry) -> serde_json::Value {
