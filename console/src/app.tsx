@@ -2,9 +2,10 @@
 
 import { useEffect, useState } from 'react';
 
-import { ask, Problem, signedOut, tenant } from './api/ask';
+import { ask, Problem, signedOut } from './api/ask';
 import { useAsk } from './api/hooks';
 import type { Cluster as Known, Page, Session, Tenant } from './api/types';
+import { consoles } from './consoles';
 import { clock } from './format';
 import { Access } from './pages/access';
 import { Alarms, AlarmView } from './pages/alarms';
@@ -14,10 +15,11 @@ import { Cluster } from './pages/cluster';
 import { Device } from './pages/device';
 import { Devices } from './pages/devices';
 import { Drills } from './pages/drills';
+import { RunView } from './pages/drills/run';
 import { Home } from './pages/home';
 import { Jobs, JobView, NewJob } from './pages/jobs';
 import { Rules, RuleView } from './pages/rules';
-import { to, useRoute } from './route';
+import { tenant, to, useRoute } from './route';
 import { SessionOf, useMay, useSession } from './session';
 import { signIn, SignIn } from './signin';
 import { Choice } from './ui/basics';
@@ -85,7 +87,7 @@ function Frame({ leave }: { leave: () => void }) {
   const may = useMay();
   const views = VIEWS.filter(({ needs }) => may(needs));
   const here = parts[0] ?? '';
-  const [chosen, setChosen] = useState(tenant.get());
+  const chosen = tenant();
   useEffect(() => {
     const label = VIEWS.find(({ path }) => path === here)?.label ?? 'Holdfast';
     document.title = [parts.slice(1).join(' '), label, 'Holdfast'].filter(Boolean).join(' · ');
@@ -103,7 +105,7 @@ function Frame({ leave }: { leave: () => void }) {
         <ul>
           {views.map(({ path, label }) => (
             <li key={path}>
-              <a href={path ? to([path]) : '#/'} aria-current={path === here ? 'page' : undefined}>
+              <a href={to([path])} aria-current={path === here ? 'page' : undefined}>
                 {label}
               </a>
             </li>
@@ -111,13 +113,7 @@ function Frame({ leave }: { leave: () => void }) {
         </ul>
         <footer>
           {may('tenants:read') && !session.tenant && (
-            <Tenants
-              value={chosen}
-              set={(name) => {
-                tenant.set(name);
-                setChosen(name);
-              }}
-            />
+            <Tenants value={chosen} set={(name) => location.assign(to([here], { tenant: name }))} />
           )}
           <small>
             {session.name || session.who}
@@ -156,7 +152,7 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
     case 'cluster':
       return <Cluster />;
     case 'drills':
-      return <Drills />;
+      return id ? <RunView id={id} /> : <Drills />;
     case 'access':
       return <Access />;
     case 'audit':
@@ -170,13 +166,13 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
 
 const Nothing = () => (
   <p className="trouble">
-    There is no such view. <a href="#/">Home</a>
+    There is no such view. <a href={to([])}>Home</a>
   </p>
 );
 
 function Tenants({ value, set }: { value: string; set: (name: string) => void }) {
-  const { body } = useAsk<Page<Tenant>>({ path: '/api/v1/tenants' });
-  const names = (body?.items ?? []).map(({ name }) => name);
+  const { body } = useAsk<Page<Tenant>>({ path: '/api/v1/tenants' }, 15_000);
+  const names = [...new Set([...(body?.items ?? []).map(({ name }) => name), value || 'default'])];
   if (names.length < 2) return null;
   return (
     <Choice
@@ -196,7 +192,7 @@ function Away() {
   const beat = useAsk<Session>({ path: '/api/v1/session' }, BEAT_MS);
   const cluster = useAsk<Known>(may('cluster:read') ? { path: '/api/v1/cluster' } : null, 30_000);
   if (beat.problem?.kind !== 'away') return null;
-  const others = (cluster.body?.nodes ?? []).filter((node) => node.id !== cluster.body?.answered_by);
+  const others = cluster.body ? consoles(cluster.body).filter(({ id }) => id !== cluster.body?.answered_by) : [];
   return (
     <div className="away" role="alert">
       <strong>The node that sends you this page does not answer.</strong> What you see is from{' '}
@@ -206,7 +202,7 @@ function Away() {
           {' '}
           Others serve meanwhile:{' '}
           {others.map((node) => (
-            <a key={node.id} href={`${location.protocol}//${node.http}/${location.hash}`}>
+            <a key={node.id} href={`${node.origin}/${location.hash}`}>
               node {node.id}
             </a>
           ))}

@@ -31,7 +31,7 @@ export function ago(at: string, now = Date.now()): string {
 }
 
 /** As the clock on the wall says it, to the second. */
-export const moment = (at: string) => new Date(at).toLocaleString('sv-SE');
+export const moment = (at: string | number) => new Date(at).toLocaleString('sv-SE');
 
 export const clock = (at: number) => new Date(at).toLocaleTimeString('sv-SE');
 

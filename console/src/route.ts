@@ -22,10 +22,14 @@ function plain(text: string): string {
   }
 }
 
-/** The address of a view. */
+/** Whose devices are meant, where the token is good for all tenants; empty: the token's own, or `default`. */
+export const tenant = () => parse(location.hash).query.get('tenant') ?? '';
+
+/** The address of a view, for the same tenant unless `query` names one. */
 export function to(parts: string[], query: Query = {}): string {
   const words = new URLSearchParams();
-  for (const [name, value] of Object.entries(query)) if (value) words.set(name, String(value));
+  const all: Query = { tenant: tenant(), ...query };
+  for (const [name, value] of Object.entries(all)) if (value) words.set(name, String(value));
   const text = words.toString();
   return `#/${parts.map(encodeURIComponent).join('/')}${text ? `?${text}` : ''}`;
 }

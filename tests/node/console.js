@@ -11,11 +11,17 @@ const path = require('node:path');
 const readline = require('node:readline');
 
 const axe = fs.readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8');
-const { chromium } = require('playwright-core');
+const { launch } = require('./chromium');
 
 const [, , scenario, file] = process.argv;
 const cluster = JSON.parse(fs.readFileSync(file, 'utf8'));
 const PATIENCE = 30_000;
+// A drill starts nodes, breaks them and reads everything back.
+const DRILL_PATIENCE = 240_000;
+const LOOKS = [
+  [400, 'light'],
+  [1600, 'dark'],
+];
 
 const base = (at = 0) => `http://${cluster.nodes[at].http}`;
 
@@ -30,6 +36,13 @@ async function api(method, path, body, token = cluster.token) {
     if (answer.ok) return text ? JSON.parse(text) : undefined;
     assert(answer.status >= 500 && Date.now() < until, `${method} ${path}: ${answer.status} ${text}`);
   }
+}
+
+// Status and name of the problem with which a request is refused.
+async function refusal(method, path, body, { token = cluster.token, at = 0 } = {}) {
+  const headers = { Authorization: `Bearer ${token}`, 'Content-Type': 'application/json' };
+  const answer = await fetch(`${base(at)}/api/v1/${path}`, { method, headers, body: JSON.stringify(body) });
+  return `${answer.status} ${(await answer.json()).type?.split(':').pop()}`;
 }
 
 async function eventually(what, probe) {
@@ -62,7 +75,7 @@ async function open(options = {}) {
   });
   page.on('request', (request) => {
     const { protocol, host } = new URL(request.url());
-    const isOwn = cluster.nodes.some((node) => node.http === host) || protocol === 'data:';
+    const isOwn = cluster.nodes.some((node) => node.http === host || node.https === host) || protocol === 'data:';
     if (!isOwn) page.complaints.push(`asked for ${request.url()}`);
   });
   return page;
@@ -81,6 +94,35 @@ const go = async (page, view, heading) => {
   await page.goto(`${base()}/#/${view}`);
   await page.getByRole('heading', { level: 1, name: heading }).waitFor();
 };
+
+// What the page shows now fits its width, and axe finds nothing serious.
+async function isForEverybody(page) {
+  const what = `${page.url()} at ${page.viewportSize().width}`;
+  const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
+  assert(wide <= 0, `${what}: ${wide} pixels too wide`);
+  await page.evaluate(axe);
+  const found = await page.evaluate(() => globalThis.axe.run());
+  const serious = found.violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
+  const said = serious.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).join(' ')}`);
+  assert.deepEqual(said, [], what);
+}
+
+async function isForEverybodyAtBothWidths(page) {
+  for (const [width, colorScheme] of LOOKS) {
+    await page.setViewportSize({ width, height: 900 });
+    await page.emulateMedia({ colorScheme });
+    await isForEverybody(page);
+  }
+}
+
+const click = (within, name) => within.getByRole('button', { name, exact: true }).click();
+const dialog = (page) => page.getByRole('dialog').last();
+
+// Clicks a button, and the one that asks whether it is meant.
+async function confirm(page, name) {
+  await click(page, name);
+  await click(dialog(page), name);
+}
 
 async function register(ids, tags = {}) {
   for (const id of ids) {
@@ -200,22 +242,13 @@ const scenarios = {
       ['audit', 'Audit'],
       ['backups', 'Backups'],
     ];
-    for (const [width, colorScheme] of [
-      [400, 'light'],
-      [1600, 'dark'],
-    ]) {
+    for (const [width, colorScheme] of LOOKS) {
       const page = await signIn({ viewport: { width, height: 900 }, colorScheme });
       for (const [view, heading] of views) {
         await go(page, view, heading);
         // Live views are never idle.
         await page.waitForLoadState('networkidle', { timeout: 2_000 }).catch(() => undefined);
-        const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
-        assert(wide <= 0, `${view} at ${width}: ${wide} pixels too wide`);
-        await page.evaluate(axe);
-        const found = await page.evaluate(() => globalThis.axe.run());
-        const serious = found.violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
-        const said = serious.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).join(' ')}`);
-        assert.deepEqual(said, [], `${view} at ${width}, ${colorScheme}`);
+        await isForEverybody(page);
       }
       assert.deepEqual(page.complaints, []);
     }
@@ -258,6 +291,12 @@ const scenarios = {
     for (const name of ['Edit Tags', 'Delete', 'Disable']) {
       assert.equal(await page.getByRole('button', { name }).count(), 0, name);
     }
+    await go(page, 'access', 'Access');
+    await page.getByRole('cell', { name: 'default' }).waitFor();
+    assert.equal(await page.getByRole('button', { name: /^(New|Edit|Disable|Show groups)/ }).count(), 0);
+    await go(page, 'drills', 'Drills and runs');
+    await page.getByText('This node allows no drills.').waitFor();
+    assert.equal(await refusal('POST', 'chaos/runs', { drill: 'bridge' }), '403 drills-not-allowed');
     const cookies = await page.context().cookies();
     assert.deepEqual(cookies.map(({ httpOnly, sameSite }) => [httpOnly, sameSite]), [[true, 'Strict']]);
     assert(!cookies[0].value.includes(made.token));
@@ -269,6 +308,146 @@ const scenarios = {
     await api('DELETE', `tokens/${made.id}`);
     await page.getByText('Your session has ended.').waitFor();
     assert.equal((await asked({ 'Holdfast-Console': '1' })).status, 401);
+    assert.deepEqual(page.complaints, []);
+  },
+
+  // Tenants, policies and enrollment groups are made and changed, and no change undoes another's.
+  async access() {
+    const page = await signIn();
+    await go(page, 'access', 'Access');
+    await click(page, 'New tenant');
+    await page.getByLabel(/^Name/).fill('acme');
+    await page.getByLabel(/^Hosts/).fill('acme.example.com, iot.example.com');
+    await page.getByLabel('Devices, at most').fill('50');
+    await isForEverybodyAtBothWidths(page);
+    await click(page, 'Create');
+    await page.getByRole('cell', { name: '0 of 50' }).waitFor();
+    await click(page, 'Edit acme');
+    await api('PATCH', 'tenants/acme', { quota: { connections: 7 } });
+    await click(page, 'Save');
+    await dialog(page).getByRole('alert').waitFor();
+    await click(page, 'Cancel');
+    await page.getByRole('cell', { name: '0 of 7' }).waitFor();
+    await click(page, 'Edit acme');
+    await page.getByLabel('Devices, at most').fill('');
+    await click(page, 'Save');
+    await page.getByRole('cell', { name: '0 of 50' }).waitFor({ state: 'detached' });
+    await confirm(page, 'Disable acme');
+    await page.getByText('acme, disabled').waitFor();
+    const { hosts, quota } = await api('GET', 'tenants/acme');
+    assert.deepEqual([hosts.length, quota], [2, { devices: null, connections: 7, messages_per_sec: null }]);
+
+    // The address names the tenant.
+    await page.getByRole('combobox', { name: 'Tenant' }).selectOption('acme');
+    await page.getByRole('link', { name: 'Devices' }).click();
+    await register(['of-default']);
+    const colleague = await signIn();
+    await colleague.goto(page.url());
+    await colleague.getByText('No device is registered yet.').waitFor();
+    await go(page, 'access', 'Access');
+
+    await click(page, 'New policy');
+    await page.getByLabel(/^Name/).fill('billing');
+    await page.getByLabel('ServiceConnect').check();
+    await isForEverybodyAtBothWidths(page);
+    await click(page, 'Create');
+    await page.getByRole('heading', { name: 'Keys of billing' }).waitFor();
+    const policy = await api('GET', 'policies/billing/keys');
+    assert.deepEqual(policy.rights, ['ServiceConnect']);
+    await isForEverybodyAtBothWidths(page);
+    await confirm(page, 'Replace the secondary key');
+    await page.getByText(policy.secondary_key).waitFor({ state: 'detached' });
+    await page.getByText(policy.primary_key, { exact: true }).waitFor();
+    await click(page, 'Close');
+    await confirm(page, 'Delete billing');
+    await page.getByText('There is no policy.').waitFor();
+
+    await click(page, 'New group');
+    await page.getByLabel(/^Name/).fill('meters');
+    await page.getByLabel('Tags of a new device').fill('north');
+    await click(page, 'Create');
+    await page.getByText('write a JSON object').waitFor();
+    await page.getByLabel('Tags of a new device').fill('{"site": "north"}');
+    await isForEverybodyAtBothWidths(page);
+    await click(page, 'Create');
+    await click(page, 'Edit meters');
+    const made = await api('GET', 'enrollments/meters');
+    await page.getByLabel('New devices stay disabled').check();
+    await click(page, 'Save');
+    await page.getByText('wait to be enabled').waitFor();
+    await click(page, 'Keys of meters');
+    await confirm(page, 'Replace the secondary key');
+    await page.getByText(made.secondary_key).waitFor({ state: 'detached' });
+    const group = await api('GET', 'enrollments/meters');
+    assert.deepEqual([group.primary_key, group.tags, group.quarantine], [made.primary_key, { site: 'north' }, true]);
+    assert.notEqual(group.secondary_key, made.secondary_key);
+    await click(page, 'Close');
+    await isForEverybodyAtBothWidths(page);
+    await confirm(page, 'Delete meters');
+    await page.getByText('No group lets devices').waitFor();
+    assert.deepEqual(page.complaints, []);
+  },
+
+  // A drill stops every node in turn, also the one that started it and sends the page. Another one is stopped half way.
+  async drills() {
+    const auditor = await api('POST', 'tokens', { name: 'looker', role: 'auditor' });
+    const narrow = await api('POST', 'tokens', { name: 'narrow', role: 'operator', scopes: ['chaos:write'] });
+    const here = { drill: 'bridge', on: 'this' };
+    assert.equal(await refusal('POST', 'chaos/runs', { drill: 'bridge' }, auditor), '403 forbidden');
+    assert.equal(await refusal('POST', 'chaos/runs', here, narrow), '403 forbidden');
+    assert.equal(await refusal('POST', 'chaos/runs', { drill: '../cluster.json' }), '400 invalid-body');
+    assert.equal(await refusal('POST', 'chaos/runs', { drill: 'bit-rot', on: 'this' }), '409 cluster-conflict');
+    assert.equal(await refusal('GET', 'chaos/runs/1'), '404 run-not-found');
+
+    const page = await signIn();
+    const start = async (drill, on) => {
+      await go(page, 'drills', 'Drills and runs');
+      await page.getByRole('combobox', { name: 'Drill' }).selectOption(drill);
+      await page.getByRole('combobox', { name: /^On/ }).selectOption(on);
+      await isForEverybodyAtBothWidths(page);
+      await confirm(page, 'Start drill');
+      await page.getByRole('heading', { level: 1, name: drill }).waitFor();
+    };
+    const pids = () => JSON.parse(fs.readFileSync(file, 'utf8')).nodes.map(({ pid }) => pid);
+    const before = pids();
+    await start('rolling-restart', 'this');
+    assert.equal(await refusal('POST', 'chaos/runs', here, { at: 1 }), '409 drill-running');
+    const report = page.getByRole('article', { name: 'Report' });
+    await report.waitFor({ timeout: DRILL_PATIENCE });
+    assert.notEqual(pids()[0], before[0], 'the node behind the page was started anew');
+    // Whether a busy machine serves fast enough for a pass is not asked here.
+    await report.getByRole('row', { name: /holds every acknowledged write/ }).waitFor();
+    await isForEverybodyAtBothWidths(page);
+
+    await start('lone-leader', 'this');
+    await page.getByRole('log').getByText('partition.isolate').waitFor({ timeout: DRILL_PATIENCE });
+    await click(page, 'Stop and heal');
+    await page.getByRole('status').getByText('stopped').waitFor({ timeout: DRILL_PATIENCE });
+    for (const { http } of cluster.nodes) {
+      const told = await fetch(`http://${http}/api/v1/chaos/leases`, { headers: { Authorization: `Bearer ${cluster.token}` } });
+      assert.deepEqual((await told.json()).leases, []);
+    }
+
+    const stayed = pids();
+    await start('leader-churn', 'own');
+    await page.getByRole('log').getByText('process.kill').waitFor({ timeout: DRILL_PATIENCE });
+    await click(page, 'Stop and heal');
+    await page.getByRole('status').getByText('stopped').waitFor({ timeout: DRILL_PATIENCE });
+    assert.deepEqual(pids(), stayed, 'this cluster was left alone');
+    const noted = async () => (await api('GET', 'audit?what=chaos/runs&kind=changed')).items.map(({ object }) => object.at(-1));
+    await eventually('each start and stop in the audit log', async () => (await noted()).sort().join('') === '12233');
+    assert.deepEqual(page.complaints, []);
+  },
+
+  // Over TLS the other nodes are reached over TLS, too.
+  async secure() {
+    // The browser does not know the cluster's own authority.
+    const page = await open({ ignoreHTTPSErrors: true });
+    await page.goto(`https://${cluster.nodes[0].https}/#/cluster`);
+    await page.getByLabel('Token').fill(cluster.token);
+    await click(page, 'Sign in');
+    await page.getByRole('link', { name: cluster.nodes[1].https }).click();
+    await page.locator('.node', { hasText: 'Node 2' }).getByText('sends you this page').waitFor();
     assert.deepEqual(page.complaints, []);
   },
 
@@ -299,9 +478,7 @@ const scenarios = {
 };
 
 (async () => {
-  const executablePath = process.env.CHROMIUM ?? '/usr/bin/chromium';
-  // The browser's own sandbox refuses root.
-  browser = await chromium.launch({ executablePath, chromiumSandbox: process.getuid() !== 0 });
+  browser = await launch();
   try {
     await scenarios[scenario]();
   } finally {

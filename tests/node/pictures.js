@@ -8,7 +8,7 @@ const fs = require('node:fs');
 const os = require('node:os');
 const path = require('node:path');
 
-const { chromium } = require('playwright-core');
+const { launch } = require('./chromium');
 
 const [, , program, folder] = process.argv;
 const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'holdfast-pictures-'));
@@ -61,9 +61,7 @@ async function take() {
     const { nodes } = JSON.parse(fs.readFileSync(path.join(cluster, 'cluster.json'), 'utf8'));
     process.kill(nodes[2].pid, 'SIGKILL');
     await seconds(50);
-    // The browser's own sandbox refuses root.
-    const executablePath = process.env.CHROMIUM ?? '/usr/bin/chromium';
-    browser = await chromium.launch({ executablePath, chromiumSandbox: process.getuid() !== 0 });
+    browser = await launch();
     const page = await browser.newPage({ viewport: { width: 1280, height: 760 }, colorScheme: 'light' });
     const link = holdfast('console');
     await page.goto(link);

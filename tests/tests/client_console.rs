@@ -34,3 +34,18 @@ fn a_session_may_what_its_token_may() {
 fn the_node_behind_the_page_may_die() {
     look(&Cluster::up(3), "survives");
 }
+
+#[test]
+fn tenants_policies_and_groups_are_changed() {
+    look(&Cluster::up(1), "access");
+}
+
+#[test]
+fn drills_are_started_followed_and_stopped() {
+    look(&Cluster::up_with(3, &[("HOLDFAST_CHAOS_ALLOW_DRILLS", "true")]), "drills");
+}
+
+#[test]
+fn over_tls_other_nodes_are_reached_over_tls() {
+    look(&Cluster::shared(3), "secure");
+}

@@ -1,5 +1,7 @@
 /** What the page asks of the node that served it: the public API, and nothing else. */
 
+import { tenant } from '../route';
+
 /** A refusal, as every path of the API words it (RFC 9457), or that nobody answers. */
 export class Problem extends Error {
   constructor(
@@ -22,17 +24,10 @@ export interface Asked {
 }
 
 /** Nobody waits longer than a node does for the rest of the cluster. */
-export const DEADLINE_MS = 15_000;
-const TENANT = 'holdfast-tenant';
-
-/** Whose devices are meant, where the token is good for all tenants. */
-export const tenant = {
-  get: () => sessionStorage.getItem(TENANT) ?? '',
-  set: (name: string) => {
-    if (name) sessionStorage.setItem(TENANT, name);
-    else sessionStorage.removeItem(TENANT);
-  },
-};
+const DEADLINE_MS = 15_000;
+const AWAY = new Problem(0, 'away', 'This node does not answer.');
+/** These belong to no tenant, and have to answer whichever one the address names. */
+const OF_ALL = /^\/api\/v1\/(session|tenants)/;
 
 /** Called when the node does not know any more who asks. */
 export const signedOut = new Set<() => void>();
@@ -53,7 +48,7 @@ export const part = (name: string) => (/^\.\.?$/.test(name) ? `~${name}` : encod
 export async function send(asked: Asked, signal?: AbortSignal): Promise<Response> {
   const headers: Record<string, string> = { 'Holdfast-Console': '1', ...asked.headers };
   if (asked.body !== undefined) headers['Content-Type'] ??= 'application/json';
-  if (tenant.get()) headers['Holdfast-Tenant'] = tenant.get();
+  if (tenant() && !OF_ALL.test(asked.path)) headers['Holdfast-Tenant'] = tenant();
   let response;
   try {
     response = await fetch(address(asked), {
@@ -65,7 +60,7 @@ export async function send(asked: Asked, signal?: AbortSignal): Promise<Response
     });
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new Problem(0, 'away', 'This node does not answer.');
+    throw AWAY;
   }
   if (response.ok) return response;
   const problem = await refusal(response);
@@ -95,6 +90,22 @@ export async function ask<T>(asked: Asked, signal?: AbortSignal): Promise<Answer
   return { body: (text ? JSON.parse(text) : undefined) as T };
 }
 
+/** As `ask`, until the signal or the deadline: a node that hangs is away like one that is dead. */
+export async function askInTime<T>(asked: Asked, signal: AbortSignal): Promise<Answer<T>> {
+  const over = new AbortController();
+  const end = () => over.abort();
+  const timer = setTimeout(end, DEADLINE_MS);
+  signal.addEventListener('abort', end);
+  try {
+    return await ask<T>(asked, over.signal);
+  } catch (error) {
+    throw over.signal.aborted ? AWAY : error;
+  } finally {
+    clearTimeout(timer);
+    signal.removeEventListener('abort', end);
+  }
+}
+
 const quoted = (text: string) => `'${text.replaceAll("'", "'\\''")}'`;
 
 /** The same request, to paste into a shell. */
@@ -102,7 +113,7 @@ export function curl(asked: Asked): string {
   const words = ['curl', '-H', '"Authorization: Bearer $HOLDFAST_TOKEN"'];
   const method = asked.method ?? 'GET';
   if (method !== 'GET') words.push('-X', method);
-  if (tenant.get()) words.push('-H', quoted(`Holdfast-Tenant: ${tenant.get()}`));
+  if (tenant()) words.push('-H', quoted(`Holdfast-Tenant: ${tenant()}`));
   for (const [name, value] of Object.entries(asked.headers ?? {})) words.push('-H', quoted(`${name}: ${value}`));
   if (asked.body !== undefined) {
     words.push('-H', quoted('Content-Type: application/json'), '-d', quoted(JSON.stringify(asked.body)));

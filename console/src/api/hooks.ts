@@ -3,7 +3,7 @@
 import { useCallback, useEffect, useState } from 'react';
 
 import type { Asked } from './ask';
-import { ask, DEADLINE_MS, Problem } from './ask';
+import { askInTime, Problem } from './ask';
 
 interface State<T> {
   body?: T;
@@ -32,24 +32,22 @@ export function useAsk<T>(asked: Asked | null, every?: number): Told<T> {
     if (key === null) return;
     const over = new AbortController();
     let timer: ReturnType<typeof setTimeout> | undefined;
+    /** A question was due while nobody looked. */
+    let isOwed = false;
     const look = async () => {
-      if (!document.hidden) {
-        try {
-          const deadline = AbortSignal.any([over.signal, AbortSignal.timeout(DEADLINE_MS)]);
-          const { body } = await ask<T>(JSON.parse(key) as Asked, deadline);
-          if (!over.signal.aborted) setState({ body, isLoading: false, at: Date.now() });
-        } catch (error) {
-          if (over.signal.aborted) return;
-          setState((before) => ({ ...before, problem: asProblem(error), isLoading: false }));
-        }
+      isOwed = document.hidden;
+      if (isOwed) return;
+      try {
+        const { body } = await askInTime<T>(JSON.parse(key) as Asked, over.signal);
+        if (!over.signal.aborted) setState({ body, isLoading: false, at: Date.now() });
+      } catch (error) {
+        if (!over.signal.aborted) setState((before) => ({ ...before, problem: asProblem(error), isLoading: false }));
       }
       if (every !== undefined && !over.signal.aborted) timer = setTimeout(() => void look(), every);
     };
     void look();
     const shown = () => {
-      if (document.hidden || every === undefined) return;
-      clearTimeout(timer);
-      void look();
+      if (isOwed) void look();
     };
     document.addEventListener('visibilitychange', shown);
     return () => {

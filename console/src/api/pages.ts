@@ -3,7 +3,7 @@
 import { useCallback, useEffect, useRef, useState } from 'react';
 
 import type { Asked } from './ask';
-import { ask, Problem } from './ask';
+import { askInTime, Problem } from './ask';
 import { asProblem } from './hooks';
 import type { Page } from './types';
 
@@ -27,10 +27,12 @@ interface State<T> {
   next: string | null;
   problem?: Problem;
   isLoading: boolean;
+  /** There are rows of a second page. */
+  isLong?: boolean;
 }
 
-/** All rows so far, from the first page on. */
-export function usePages<T>(asked: Asked): Pages<T> {
+/** All rows so far, from the first page on; asked again every so many milliseconds until somebody wants more than that page. */
+export function usePages<T>(asked: Asked, every?: number): Pages<T> {
   const key = JSON.stringify(asked);
   const [state, setState] = useState<State<T>>({ rows: [], next: null, isLoading: true });
   const [turn, setTurn] = useState(0);
@@ -38,20 +40,20 @@ export function usePages<T>(asked: Asked): Pages<T> {
   const isAsking = useRef(false);
 
   const load = useCallback(
-    async (rows: T[], cursor: string | null) => {
+    async (rows: T[], cursor: string | null, isUnnoticed = false) => {
       const { signal } = over.current;
       const asked = JSON.parse(key) as Asked;
       isAsking.current = true;
-      setState((before) => ({ ...before, problem: undefined, isLoading: true }));
+      if (!isUnnoticed) setState((before) => ({ ...before, problem: undefined, isLoading: true }));
       try {
         let next = cursor;
         let found: T[] = [];
         for (let tries = 0; tries < EMPTY_MAX && found.length === 0; tries += 1) {
-          const { body } = await ask<Page<T>>({ ...asked, query: { ...asked.query, cursor: next } }, signal);
+          const { body } = await askInTime<Page<T>>({ ...asked, query: { ...asked.query, cursor: next } }, signal);
           [found, next] = [body.items, body.next ?? null];
           if (next === null) break;
         }
-        setState({ rows: [...rows, ...found], next, isLoading: false });
+        setState({ rows: [...rows, ...found], next, isLoading: false, isLong: rows.length > 0 });
       } catch (error) {
         if (!signal.aborted) setState((before) => ({ ...before, problem: asProblem(error), isLoading: false }));
       } finally {
@@ -67,6 +69,14 @@ export function usePages<T>(asked: Asked): Pages<T> {
     const { current } = over;
     return () => current.abort();
   }, [load, turn]);
+
+  useEffect(() => {
+    if (every === undefined || state.isLong) return;
+    const timer = setInterval(() => {
+      if (!document.hidden && !isAsking.current) void load([], null, true);
+    }, every);
+    return () => clearInterval(timer);
+  }, [load, every, state.isLong]);
 
   const isFull = state.next !== null && state.rows.length >= ROWS_MAX;
   const more = () => {

@@ -39,6 +39,7 @@ export interface Node {
   version: string;
   mqtt: string;
   http: string;
+  peer: string;
   leads: number;
   replicas: number;
   ready: boolean;
@@ -293,6 +294,8 @@ export interface Tenant {
   name: string;
   enabled: boolean;
   hosts: string[];
+  id_scope: string | null;
+  etag: string;
   quota: Record<string, number | null>;
   use: { devices: number; connections: number; messages_per_sec: number };
 }
@@ -301,12 +304,81 @@ export interface Policy {
   name: string;
   rights: string[];
   created_at: string;
+  primary_key?: string;
+  secondary_key?: string;
   connection_string?: string | null;
+}
+
+export interface Enrollment {
+  id: string;
+  primary_key?: string;
+  secondary_key?: string;
+  authorities?: string[];
+  enabled: boolean;
+  quarantine: boolean;
+  reprovision: string;
+  desired: JsonObject;
+  tags: JsonObject;
+  etag: string;
 }
 
 export interface Leases {
   allowed: boolean;
   leases: { id: string; kind?: string; expires_in_ms?: number; hits?: number }[];
+}
+
+export interface ShippedDrill {
+  name: string;
+  title: string;
+  teaches: string;
+  anywhere: boolean;
+}
+
+export interface Drills {
+  allowed: boolean;
+  this_cluster: boolean;
+  items: ShippedDrill[];
+}
+
+export interface DrillRun {
+  id: number;
+  drill: string;
+  on: 'own' | 'this';
+  brief: boolean;
+  by: string;
+  started_at: string;
+  state: 'running' | 'stopping' | 'stopped' | 'ended';
+  verdict: string | null;
+  /** Told of one run, not in lists. */
+  lines?: string[];
+  result?: Report | null;
+}
+
+export interface DrillFault {
+  id: string;
+  kind: string;
+  nodes: number[];
+  from_us: number;
+  outcome: string;
+  why: string;
+  measured: { recover_us: number | null } | null;
+}
+
+/** `result.json` of a drill, or `report.json` of a run. */
+export interface Report {
+  verdict: string;
+  reasons: string[];
+  title?: string;
+  teaches?: string;
+  rerun?: string;
+  sent?: number;
+  acknowledged?: number;
+  rulings?: { invariant: string; sentence: string; holds: string; evidence: string }[];
+  faults?: DrillFault[];
+  run?: { name: string; description: string; devices: number };
+  counts?: { sent: number; acked: number };
+  latency_ms?: { p50: number; p99: number; max: number };
+  audit?: { lost: { messages: number } } | null;
 }
 
 export interface LiveEvent {

@@ -52,7 +52,7 @@ export function Alarms() {
     severity && `--severity ${severity}`,
     where && `--where ${word(where)}`,
   ];
-  const alarms = usePages<Alarm>(asked);
+  const alarms = usePages<Alarm>(asked, isOver ? undefined : 5_000);
   return (
     <View
       title="Alarms"

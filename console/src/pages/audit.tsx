@@ -10,6 +10,7 @@ import { Choice, Empty, Names, Trouble, View } from '../ui/basics';
 import { Table } from '../ui/table';
 
 const SPANS = [
+  ['-5m', '5 minutes'],
   ['-1h', 'hour'],
   ['-24h', 'day'],
   ['-7d', 'week'],

@@ -3,6 +3,7 @@
 import { ask } from '../api/ask';
 import { useAsk } from '../api/hooks';
 import type { Cluster as Known, Node, Shard } from '../api/types';
+import { consoles } from '../consoles';
 import { count, plural, span } from '../format';
 import { useMay } from '../session';
 import type { Tone } from '../ui/basics';
@@ -31,7 +32,7 @@ export function Cluster() {
             {[...zones].map(([zone, nodes]) => (
               <Panel key={zone} title={zone || 'Without a zone'}>
                 {nodes.map((node) => (
-                  <NodeCard key={node.id} node={node} isAsked={node.id === body.answered_by} again={again} />
+                  <NodeCard key={node.id} node={node} cluster={body} again={again} />
                 ))}
               </Panel>
             ))}
@@ -45,7 +46,9 @@ export function Cluster() {
   );
 }
 
-function NodeCard({ node, isAsked, again }: { node: Node; isAsked: boolean; again: () => void }) {
+function NodeCard({ node, cluster, again }: { node: Node; cluster: Known; again: () => void }) {
+  const isAsked = node.id === cluster.answered_by;
+  const origin = consoles(cluster).find(({ id }) => id === node.id)?.origin;
   const may = useMay();
   const isDraining = node.state.startsWith('drain');
   const set = (what: string) => ask({ method: 'POST', path: `/api/v1/cluster/nodes/${node.id}/${what}` }).then(again);
@@ -58,7 +61,7 @@ function NodeCard({ node, isAsked, again }: { node: Node; isAsked: boolean; agai
         leads {node.leads} of {plural(node.replicas, 'replica')}, {node.version}
         {isAsked ? ', sends you this page' : ''}
         <br />
-        <a href={`http://${node.http}/${location.hash}`}>{node.http}</a>, devices at {node.mqtt}
+        {origin ? <a href={`${origin}/${location.hash}`}>{new URL(origin).host}</a> : node.http}, devices at {node.mqtt}
       </p>
       {node.fault && <p className="trouble">{node.fault}</p>}
       {node.unfit.map((unfit) => (

@@ -73,7 +73,7 @@ export function Devices() {
         <Names label="Show" hint="tags.site, reported.fw" value={shown} set={setShown} />
         <Names label="Count by" hint="tags.site" value={by} set={setBy} />
       </div>
-      <Counts where={where} by={by} set={setWhere} chosen={chosen} />
+      <Counts where={where} by={by} set={setWhere} chosen={chosen} isDue={!devices.isLoading} />
       <Trouble problem={devices.problem} />
       {(devices.rows.length > 0 || !(devices.isLoading || devices.problem)) && (
         <Table
@@ -100,23 +100,28 @@ interface CountsProps {
   by: string;
   set: (where: string) => void;
   chosen: ReadonlySet<string>;
+  /** A count reads every device, and the first rows would wait behind it. */
+  isDue: boolean;
 }
 
-function Counts({ where, by, set, chosen }: CountsProps) {
+function Counts({ where, by, set, chosen, isDue }: CountsProps) {
+  const [hasBegun, setBegun] = useState(false);
+  if (isDue && !hasBegun) setBegun(true);
   const may = useMay();
   const body = { ...(where && { where }), ...(by ? { by: [by] } : { count: true }) };
-  const counted = useAsk<Counted>({ method: 'POST', path: '/api/v1/query', body });
+  const counted = useAsk<Counted>(hasBegun ? { method: 'POST', path: '/api/v1/query', body } : null);
   const groups = useMemo(
     () => [...(counted.body?.groups ?? [])].sort((a, b) => b.count - a.count),
     [counted.body],
   );
   const most = groups[0]?.count ?? 1;
-  if (!counted.body) return counted.problem && by ? <Trouble problem={counted.problem} /> : null;
+  if (counted.problem) return by ? <Trouble problem={counted.problem} /> : null;
+  if (!counted.body) return <p className="bar count dim">Counting …</p>;
   const all = counted.body.count;
   const some = chosen.size > 0 ? { devices: [...chosen].join(',') } : { where };
   return (
     <>
-      <p className="bar">
+      <p className="bar count">
         <strong>{plural(all, 'device')}</strong>
         {chosen.size > NAMED_MAX && <>More than {NAMED_MAX} are chosen: for a job, find them by an expression.</>}
         {may('twins:write') && all > 0 && chosen.size <= NAMED_MAX && (

@@ -21,6 +21,7 @@ export function Home() {
 }
 
 function ClusterHome() {
+  const may = useMay();
   const asked = { path: '/api/v1/cluster' };
   const cluster = useAsk<Cluster>(asked, OFTEN_MS);
   return (
@@ -30,7 +31,7 @@ function ClusterHome() {
       <div className="columns">
         <OpenAlarms />
         <WaitingJobs />
-        <Backup />
+        {may('backup:read') && <Backup />}
       </div>
     </View>
   );

@@ -146,7 +146,7 @@ const reasons = (job: Job, state: string) =>
 
 function Shares({ id, state }: { id: string; state: string }) {
   const path = `/api/v1/jobs/${encodeURIComponent(id)}/devices`;
-  const shares = usePages<Share>({ path, query: { state, limit: 200 } });
+  const shares = usePages<Share>({ path, query: { state, limit: 200 } }, 3_000);
   return (
     <Panel
       title={state ? `Devices: ${state}` : 'Devices'}

@@ -1,12 +1,13 @@
 /** The small parts that every view is made of. */
 
-import type { ReactNode } from 'react';
+import type { ReactNode, SyntheticEvent } from 'react';
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'react';
 
 import type { Asked, Problem } from '../api/ask';
-import { curl } from '../api/ask';
+import { curl, word } from '../api/ask';
 import { useDo } from '../api/hooks';
 import { ago, moment } from '../format';
+import { tenant } from '../route';
 
 export type Tone = 'good' | 'warn' | 'bad' | 'busy' | 'plain';
 
@@ -47,6 +48,8 @@ export function Copy({ text, label = 'Copy' }: { text: string; label?: string })
     const timer = setTimeout(() => setDone(false), 2_000);
     return () => clearTimeout(timer);
   }, [isDone]);
+  // Browsers have a clipboard for pages from this machine and over TLS only.
+  if (!isSecureContext) return null;
   const copy = async () => {
     await navigator.clipboard.writeText(text);
     setDone(true);
@@ -70,7 +73,7 @@ const Line = ({ name, text }: { name: string; text: string }) => (
 export const Request = ({ asked, command }: { asked: Asked; command?: string | undefined }) => (
   <details className="request">
     <summary>As a command</summary>
-    {command && <Line name="holdfast" text={command} />}
+    {command && <Line name="holdfast" text={tenant() ? `HOLDFAST_TENANT=${word(tenant())} ${command}` : command} />}
     <Line name="curl" text={curl(asked)} />
   </details>
 );
@@ -131,6 +134,19 @@ export const Facts = ({ facts }: { facts: [name: string, value: ReactNode][] }) 
   </dl>
 );
 
+/** Keys and the like, each to be copied. */
+export const Secrets = ({ secrets }: { secrets: [name: string, text: string | null | undefined][] }) =>
+  secrets.map(
+    ([name, text]) =>
+      text && (
+        <p key={name}>
+          <small>{name}</small> <Copy text={text} />
+          <br />
+          <code>{text}</code>
+        </p>
+      ),
+  );
+
 interface ActionProps {
   children: ReactNode;
   work: () => Promise<unknown>;
@@ -187,8 +203,10 @@ export function Dialog({ title, close, children }: { title: ReactNode; close: ()
     current?.showModal();
     return () => current?.close();
   }, []);
+  // React tells of a dialog within this one, too.
+  const closeOwn = (event: SyntheticEvent) => event.target === event.currentTarget && close();
   return (
-    <dialog ref={dialog} aria-labelledby={id} onCancel={close} onClose={close}>
+    <dialog ref={dialog} aria-labelledby={id} onCancel={closeOwn} onClose={closeOwn}>
       <h2 id={id}>{title}</h2>
       {children}
     </dialog>
@@ -234,6 +252,12 @@ export const Field = ({ label, hint, children }: { label: string; hint?: string;
     <span>{label}</span>
     {children}
     {hint && <small>{hint}</small>}
+  </label>
+);
+
+export const Check = ({ name, isOn = false, children }: { name: string; isOn?: boolean; children: ReactNode }) => (
+  <label className="check">
+    <input type="checkbox" name={name} defaultChecked={isOn} /> {children}
   </label>
 );
 

@@ -7,7 +7,7 @@ import { useEffect, useId, useMemo, useRef, useState, useSyncExternalStore } fro
 import type { AlignedData, Band, Options } from 'uplot';
 import UPlot from 'uplot';
 
-import { clock, number } from '../format';
+import { clock, moment, number } from '../format';
 import { Empty } from './basics';
 
 export interface Line {
@@ -29,6 +29,7 @@ interface Props {
 }
 
 const HEIGHT = 170;
+const ALONE_SECS = 60;
 const COLOURS = ['--line-1', '--line-2', '--line-3', '--line-4', '--line-5', '--line-6'];
 
 const dark = matchMedia('(prefers-color-scheme: dark)');
@@ -59,6 +60,9 @@ function label(secs: number, from: number, to: number): string {
   if (to - from > 2 * 86_400) return text.slice(5, 10);
   return to - from > 600 ? text.slice(11, 16) : text.slice(11);
 }
+
+/** With its day, unless that is today. */
+const when = (ms: number) => (new Date(ms).toDateString() === new Date().toDateString() ? clock(ms) : moment(ms));
 
 export const Chart = (props: Props) =>
   props.at.length === 0 ? (
@@ -104,7 +108,11 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
       bands,
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false } },
-      scales: isClose ? {} : { y: { range: (_, min, max) => [Math.min(0, min), max > 0 ? max * 1.1 : 1] } },
+      scales: {
+        // Around a single point the library would draw years.
+        x: { range: (_, min, max) => (latest.current.data[0].length > 1 ? [min, max] : [min - ALONE_SECS, min + ALONE_SECS]) },
+        y: isClose ? {} : { range: (_, min, max) => [Math.min(0, min), max > 0 ? max * 1.1 : 1] },
+      },
       axes: [{ ...axis, size: 26, values: (_, splits) => splits.map((secs) => label(secs, splits[0] ?? 0, splits.at(-1) ?? 0)) }, { ...axis, size: 48, values: (_, splits) => splits.map(number) }],
       hooks: { setCursor: [({ cursor }) => setChosen(cursor.idx ?? null)] },
     };
@@ -142,7 +150,7 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
               <i style={{ background: `var(${COLOURS[at % COLOURS.length] ?? ''})` }} /> {said(line, shown)}
             </span>
           ))}
-          <span className="dim">{clock(at[shown] ?? 0)}</span>
+          <span className="dim">{when(at[shown] ?? 0)}</span>
         </span>
         <button type="button" className="quiet" onClick={() => setTable(!isTable)} aria-expanded={isTable}>
           {isTable ? 'As a picture' : 'As a table'}
@@ -157,7 +165,7 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
         aria-valuemin={0}
         aria-valuemax={last}
         aria-valuenow={shown}
-        aria-valuetext={`${clock(at[shown] ?? 0)}, ${lines.map((line) => said(line, shown)).join(', ')}`}
+        aria-valuetext={`${when(at[shown] ?? 0)}, ${lines.map((line) => said(line, shown)).join(', ')}`}
         onKeyDown={move}
       />
       {isTable && <Points title={title} unit={unit} at={at} lines={lines} />}
@@ -173,7 +181,7 @@ const Points = ({ title, unit, at, lines }: Props) => (
           <th scope="col">Time</th>
           {lines.map(({ label }) => (
             <th key={label} scope="col" className="figure">
-              {label} ({unit})
+              {unit ? `${label} (${unit})` : label}
             </th>
           ))}
         </tr>
@@ -182,7 +190,7 @@ const Points = ({ title, unit, at, lines }: Props) => (
         {at
           .map((ms, row) => (
             <tr key={ms}>
-              <td>{clock(ms)}</td>
+              <td>{when(ms)}</td>
               {lines.map(({ label, values }) => (
                 <td key={label} className="figure">
                   {values[row] === null || values[row] === undefined ? '–' : number(values[row])}

@@ -22,6 +22,8 @@ interface Props<T> {
   empty: ReactNode;
   /** There are more: asked for when the end comes in sight. */
   more?: (() => void) | undefined;
+  /** A few rows of sentences: each is as high as it needs. */
+  isProse?: boolean;
 }
 
 /** As the style sheet has it. */
@@ -31,7 +33,7 @@ const SPARE = 12;
 /** Up to here everything is drawn: the page's own search finds it. */
 const ALL_MAX = 200;
 
-export function Table<T>({ label, columns, rows, id, empty, more }: Props<T>) {
+export function Table<T>({ label, columns, rows, id, empty, more, isProse = false }: Props<T>) {
   const [sight, setSight] = useState({ top: 0, height: 900 });
   const scroll = (event: UIEvent<HTMLDivElement>) => {
     const { scrollTop, clientHeight, scrollHeight } = event.currentTarget;
@@ -40,11 +42,11 @@ export function Table<T>({ label, columns, rows, id, empty, more }: Props<T>) {
     if (scrollHeight - scrollTop < 2 * clientHeight) more?.();
   };
   if (rows.length === 0) return <Empty>{empty}</Empty>;
-  const isAll = rows.length <= ALL_MAX;
+  const isAll = isProse || rows.length <= ALL_MAX;
   const first = isAll ? 0 : Math.max(0, sight.top / ROW_PX - SPARE);
   const last = isAll ? rows.length : Math.min(rows.length, (sight.top + sight.height) / ROW_PX + SPARE);
   return (
-    <div className="table" onScroll={scroll} tabIndex={0} role="region" aria-label={label}>
+    <div className={isProse ? 'table prose' : 'table'} onScroll={scroll} tabIndex={0} role="region" aria-label={label}>
       <table aria-rowcount={rows.length + 1}>
         <thead>
           <tr>

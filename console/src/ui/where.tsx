@@ -5,6 +5,7 @@ import { useId, useRef, useState } from 'react';
 
 import { ask } from '../api/ask';
 import type { Json, JsonObject, Page } from '../api/types';
+import { tenant } from '../route';
 
 interface Props {
   value: string;
@@ -45,12 +46,13 @@ export function pick(document: Json, path: string): Json | undefined {
   return value;
 }
 
-let names: Promise<string[]> | undefined;
+let names: { of: string; all: Promise<string[]> } | undefined;
 
-/** Asked once: what a fleet's twins look like changes rarely. */
+/** Asked once for a tenant: what a fleet's twins look like changes rarely. */
 function namesOfTwins(): Promise<string[]> {
   const query = { select: 'tags,reported,desired', limit: SAMPLE };
-  names ??= ask<Page<JsonObject>>({ path: '/api/v1/devices', query }).then(
+  if (names?.of === tenant()) return names.all;
+  const all = ask<Page<JsonObject>>({ path: '/api/v1/devices', query }).then(
     ({ body }) => {
       const paths = body.items.flatMap((device) =>
         ['tags', 'reported', 'desired'].flatMap((section) => leaves(device[section] ?? {}, section)),
@@ -62,17 +64,18 @@ function namesOfTwins(): Promise<string[]> {
       return [];
     },
   );
-  return names;
+  names = { of: tenant(), all };
+  return all;
 }
 
-let counted: { path: string; offers: Promise<Offer[]> } | undefined;
+let counted: { of: string; path: string; offers: Promise<Offer[]> } | undefined;
 
 /** The fleet is counted once for a name, not for each letter that is typed behind it. */
 async function valuesOf(path: string): Promise<Offer[]> {
   const fixed = FIXED[path];
   if (fixed) return fixed;
   if (path === 'id') return [];
-  if (counted?.path !== path) counted = { path, offers: countedBy(path) };
+  if (counted?.path !== path || counted.of !== tenant()) counted = { of: tenant(), path, offers: countedBy(path) };
   return counted.offers;
 }
 

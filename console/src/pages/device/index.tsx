@@ -27,7 +27,7 @@ interface Tab {
 
 const TABS: Tab[] = [
   { name: '', label: 'Twin', show: (device) => <TwinParts device={device} /> },
-  { name: 'telemetry', label: 'Telemetry', show: ({ id }) => <Telemetry id={id} /> },
+  { name: 'telemetry', label: 'Telemetry', show: (device) => <Telemetry device={device} /> },
   { name: 'messages', label: 'Messages', show: ({ id }) => <Messages id={id} /> },
   { name: 'methods', label: 'Methods', needs: 'methods:invoke', show: (device) => <Methods device={device} /> },
   { name: 'alarms', label: 'Alarms', show: ({ id }) => <Alarms id={id} /> },

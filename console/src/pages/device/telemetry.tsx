@@ -1,11 +1,11 @@
 /** What a device sends: as lines over time, and message by message as it comes. */
 
-import { useEffect, useMemo, useState } from 'react';
+import { useDeferredValue, useEffect, useMemo, useState } from 'react';
 
 import { part, word } from '../../api/ask';
 import { follow } from '../../api/events';
 import { useAsk } from '../../api/hooks';
-import type { Json, Page, Series, Telemetry as Message } from '../../api/types';
+import type { Device, Json, Page, Series, Telemetry as Message } from '../../api/types';
 import { moment, short } from '../../format';
 import { useWord } from '../../route';
 import { Choice, Empty, Panel, Request, Trouble } from '../../ui/basics';
@@ -23,19 +23,25 @@ const SPANS = [
 
 const POINTS = 300;
 const LINES_MAX = 6;
+const OFTEN_MS = 5_000;
+/** For a day and more: each picture reads all its messages, and a point stands for minutes. */
+const SELDOM_MS = 60_000;
 const MESSAGES = 100;
 /** A burst is one change of the page. */
 const GATHER_MS = 500;
 
-export function Telemetry({ id }: { id: string }) {
+export function Telemetry({ device }: { device: Device }) {
+  const { id } = device;
   const [span, setSpan] = useWord('span', '-2h');
   const [value, setValue] = useWord('value');
-  const { rows, problem } = useLatest(id);
+  const { rows, isLoading, problem } = useLatest(device);
+  // The series are asked for before the table is drawn.
+  const drawn = useDeferredValue(rows);
   const known = useMemo(() => numbers(rows), [rows]);
   const values = (value ? value.split(',') : known).slice(0, LINES_MAX);
   const query = { device: id, value: values, from: span, points: POINTS };
   const asked = { path: '/api/v1/telemetry-series', query };
-  const series = useAsk<{ series: Series[] }>(values.length > 0 ? asked : null, 5_000);
+  const series = useAsk<{ series: Series[] }>(values.length > 0 ? asked : null, span.endsWith('d') || span === '-24h' ? SELDOM_MS : OFTEN_MS);
   const command = `holdfast device series ${word(id)} ${values.map((value) => `--value ${word(value)}`).join(' ')} --from ${span}`;
   return (
     <>
@@ -46,7 +52,8 @@ export function Telemetry({ id }: { id: string }) {
         )}
       </p>
       <Trouble problem={problem ?? series.problem} />
-      {values.length === 0 && <Empty>The last messages hold no numbers.</Empty>}
+      {!isLoading && values.length === 0 && <Empty>The last messages hold no numbers.</Empty>}
+      {values.length > 0 && !series.body && !series.problem && <Empty>Looking …</Empty>}
       <div className="charts">
         {series.body?.series.map((line) => (
           <Chart
@@ -70,9 +77,9 @@ export function Telemetry({ id }: { id: string }) {
       <Panel title="Messages, the newest first">
         <Table
           label="Messages"
-          rows={rows}
+          rows={drawn}
           id={({ seq }) => String(seq)}
-          empty="It has sent nothing yet."
+          empty={isLoading || rows.length > 0 ? 'Looking …' : 'It has sent nothing yet.'}
           columns={[
             { title: 'Number', cell: ({ seq }) => seq, isFigure: true },
             { title: 'Stored', cell: ({ enqueued_at }) => moment(enqueued_at) },
@@ -101,10 +108,9 @@ const latest = (id: string, last: number) => ({
 });
 
 /** The last messages, and each that comes. */
-function useLatest(id: string) {
-  const device = useAsk<{ telemetry: { last_seq: number } }>({ path: `/api/v1/devices/${part(id)}` });
-  const last = device.body?.telemetry.last_seq;
-  const stored = useAsk<Page<Message>>(last === undefined ? null : latest(id, last));
+function useLatest({ id, telemetry }: Device) {
+  const [last] = useState(telemetry.last_seq);
+  const stored = useAsk<Page<Message>>(latest(id, last));
   const [live, setLive] = useState<Message[]>([]);
   useEffect(() => {
     const over = new AbortController();
@@ -127,5 +133,5 @@ function useLatest(id: string) {
     const all = new Map([...(stored.body?.items ?? []), ...live].map((message) => [message.seq, message]));
     return [...all.values()].sort((a, b) => b.seq - a.seq).slice(0, MESSAGES);
   }, [stored.body, live]);
-  return { rows, problem: device.problem ?? stored.problem };
+  return { rows, isLoading: stored.isLoading, problem: stored.problem };
 }

@@ -2,13 +2,13 @@
 
 import { useState } from 'react';
 
-import { ask, part, Problem } from '../../api/ask';
+import { ask, part, Problem, word } from '../../api/ask';
 import { useChanges } from '../../api/feed';
 import { useAsk, useDo } from '../../api/hooks';
 import type { Device, Json, JsonObject, LiveEvent, Section, Twin } from '../../api/types';
 import { to } from '../../route';
 import { useMay } from '../../session';
-import { Ago, Empty, Panel, Trouble } from '../../ui/basics';
+import { Ago, Empty, Panel, Request, Trouble } from '../../ui/basics';
 
 const OFTEN_MS = 3_000;
 
@@ -21,7 +21,8 @@ const PARTS: { section: Section; title: string; about: string }[] = [
 export function TwinParts({ device }: { device: Device }) {
   const { id } = device;
   const may = useMay();
-  const { body: twin, problem, again } = useAsk<Twin>({ path: `/api/v1/devices/${part(id)}/twin` }, OFTEN_MS);
+  const asked = { path: `/api/v1/devices/${part(id)}/twin` };
+  const { body: twin, problem, again } = useAsk<Twin>(asked, OFTEN_MS);
   return (
     <>
       <Trouble problem={problem} />
@@ -39,6 +40,7 @@ export function TwinParts({ device }: { device: Device }) {
             />
           ))}
       </div>
+      <Request asked={asked} command={`holdfast device twin ${word(id)}`} />
       <History device={device} />
     </>
   );
