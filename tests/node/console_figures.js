@@ -1,0 +1,222 @@
+// Measures the console in a real browser, on three nodes of its own. Prints figures, and judges none.
+//
+// Usage: node console_figures.js PROGRAM [memory] [day] [fleet] [--devices N] [--messages N] [--minutes N] [--speed N]
+//
+// memory  Home and a device's live telemetry stay open for --minutes; their timers run --speed times as fast
+// day     until a device's chart shows --messages messages
+// fleet   from opening the address of Home and of Devices until they answer, with --devices registered
+'use strict';
+/* global document, requestAnimationFrame, window */ // within the page
+
+const assert = require('node:assert/strict');
+const { execFileSync } = require('node:child_process');
+const fs = require('node:fs');
+const os = require('node:os');
+const path = require('node:path');
+const { setTimeout: pause } = require('node:timers/promises');
+const { parseArgs } = require('node:util');
+
+const { launch } = require('./chromium');
+
+const DEFAULTS = { devices: 100_000, messages: 86_400, minutes: 60, speed: 20, 'base-port': 26200 };
+const { values, positionals } = parseArgs({
+  allowPositionals: true,
+  options: Object.fromEntries(Object.keys(DEFAULTS).map((name) => [name, { type: 'string' }])),
+});
+const option = (name) => Number(values[name] ?? DEFAULTS[name]);
+const [program, ...wanted] = positionals;
+
+const REPETITIONS = 7;
+const PATIENCE = 120_000;
+/** The page asks who it is this often: its clock. */
+const BEAT_SECS = 3;
+const LOOKS = 6;
+
+const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'holdfast-figures-'));
+const holdfast = (...args) => execFileSync(program, [...args, '--dir', dir], { stdio: ['ignore', 'ignore', 'pipe'] });
+let cluster;
+let browser;
+
+const base = (at = 0) => `http://${cluster.nodes[at].http}`;
+
+/** `undefined`: the cluster has too much to do. */
+async function api(method, path, body, at = 0) {
+  const answer = await fetch(`${base(at)}${path}`, {
+    method,
+    headers: { Authorization: `Bearer ${cluster.token}`, 'Content-Type': 'application/json', 'X-Holdfast-Timeout-Ms': '60000' },
+    body: JSON.stringify(body),
+  });
+  const text = await answer.text();
+  if (answer.status === 429 || answer.status >= 500) return undefined;
+  assert(answer.ok, `${method} ${path}: ${answer.status} ${text}`);
+  return JSON.parse(text);
+}
+
+async function must(method, path, body, at) {
+  for (const until = Date.now() + PATIENCE; Date.now() < until; await pause(200)) {
+    const told = await api(method, path, body, at);
+    if (told) return told;
+  }
+  throw new Error(`${method} ${path}: the cluster does not take it`);
+}
+
+const message = (n) => ({ temperature: 20 + Math.round(Math.sin(n / 500) * 50) / 10, humidity: 40 + (n % 17), door: 'closed' });
+
+/** A browser that has signed in, and has nothing in its cache. */
+async function newcomer() {
+  const context = await browser.newContext({ viewport: { width: 1600, height: 900 } });
+  context.setDefaultTimeout(PATIENCE);
+  await context.request.post(`${base()}/api/v1/session`, { headers: { Authorization: `Bearer ${cluster.token}` } });
+  return context.newPage();
+}
+
+/** Within the page: notes the first frame in which each selector finds its text. */
+function watchFor(parts) {
+  const isThere = ([selector, text]) => [...document.querySelectorAll(selector)].some((part) => part.textContent.includes(text));
+  window.shown = new Promise((resolve) => {
+    const look = () => (parts.every(isThere) ? resolve(performance.now()) : requestAnimationFrame(look));
+    look();
+  });
+}
+
+async function shownAt(page) {
+  const ms = await Promise.race([page.evaluate(() => window.shown), pause(PATIENCE, NaN, { ref: false })]);
+  await page.context().close();
+  return ms;
+}
+
+/** From the navigation on, in a browser process that has just started. */
+async function opening(view, parts) {
+  const page = await newcomer();
+  await page.addInitScript(watchFor, parts);
+  await page.goto(`${base()}/#/${view}`);
+  return shownAt(page);
+}
+
+/** From a click on, in a console that is open. */
+async function following(view, link, parts) {
+  const page = await newcomer();
+  await page.goto(`${base()}/#/${view}`);
+  await page.getByRole('link', { name: link }).waitFor();
+  await page.evaluate(watchFor, parts);
+  const clicked = await page.getByRole('link', { name: link }).evaluate((link) => (link.click(), performance.now()));
+  return (await shownAt(page)) - clicked;
+}
+
+async function report(what, measure) {
+  const all = [];
+  while (all.length < REPETITIONS) all.push(Math.round(await measure()));
+  const sorted = all.toSorted((a, b) => a - b);
+  const spread = `${sorted[all.length >> 1]} ms [${sorted[0]}–${sorted.at(-1)}]`;
+  console.log(`${what}: ${spread}, the first time ${all[0]} ms; load ${os.loadavg()[0].toFixed(1)}`);
+}
+
+const resident = (pid) => Number(/VmRSS:\s+(\d+)/.exec(fs.readFileSync(`/proc/${pid}/status`, 'utf8'))[1]) / 1024;
+
+/** A page whose timers run faster, and that counts its beats. */
+async function leftOpen(view) {
+  const page = await newcomer();
+  await page.addInitScript((speed) => {
+    for (const name of ['setTimeout', 'setInterval']) {
+      const real = window[name];
+      window[name] = (work, ms = 0) => real(work, ms / speed);
+    }
+    const real = window.fetch;
+    window.beats = 0;
+    window.fetch = (url, options) => {
+      if (url === '/api/v1/session') window.beats += 1;
+      return real(url, options);
+    };
+  }, option('speed'));
+  await page.goto(`${base()}/#/${view}`);
+  const inside = await page.context().newCDPSession(page);
+  return {
+    close: () => page.context().close(),
+    minutes: async () => ((await page.evaluate(() => window.beats)) * BEAT_SECS) / 60,
+    async holds() {
+      await inside.send('HeapProfiler.collectGarbage');
+      const { usedSize } = await inside.send('Runtime.getHeapUsage');
+      const { nodes, jsEventListeners } = await inside.send('Memory.getDOMCounters');
+      return `heap ${(usedSize / 2 ** 20).toFixed(2)} MiB, ${nodes} DOM nodes, ${jsEventListeners} listeners`;
+    },
+  };
+}
+
+const sections = {
+  async memory() {
+    const send = (n) => must('POST', '/api/v1/devices/live/telemetry', message(n), 1);
+    await must('PUT', '/api/v1/devices/live', {});
+    await send(0);
+    const [home, device] = [await leftOpen(''), await leftOpen('devices/live?show=telemetry&span=-15m')];
+    const began = Date.now();
+    for (let look = 1, sent = 1; look <= LOOKS; look += 1) {
+      const minutes = (option('minutes') * look) / LOOKS;
+      while (Math.min(await home.minutes(), await device.minutes()) < minutes) {
+        await Promise.all([send(sent++), pause(1_000 / option('speed'))]);
+      }
+      const nodes = cluster.nodes.map(({ pid }) => resident(pid).toFixed(1));
+      console.log(`after ${minutes.toFixed(0)} min of the pages (${((Date.now() - began) / 60_000).toFixed(1)} real), ${sent} messages:`);
+      console.log(`  Home: ${await home.holds()}; telemetry: ${await device.holds()}`);
+      console.log(`  their node: ${nodes[0]} MiB resident; the others: ${nodes.slice(1).join(' and ')}`);
+    }
+    await Promise.all([home.close(), device.close()]);
+  },
+
+  async day() {
+    await must('PUT', '/api/v1/devices/day', {});
+    for (let n = 0; n < option('messages'); n += 400) {
+      const batch = Array.from({ length: Math.min(400, option('messages') - n) }, (_, at) => ({ body: message(n + at) }));
+      await must('POST', '/api/v1/devices/day/telemetry/batch', batch);
+    }
+    const { telemetry } = await must('GET', '/api/v1/devices/day');
+    const what = `${telemetry.last_seq} messages of one device`;
+    for (const at of cluster.nodes.keys()) {
+      await report(`${what}, the series alone at node ${at + 1}`, async () => {
+        const began = performance.now();
+        await must('GET', '/api/v1/telemetry-series?device=day&value=body.temperature&value=body.humidity', undefined, at);
+        return performance.now() - began;
+      });
+    }
+    const chart = [['.chart:has(canvas)', 'body.temperature']];
+    // They were all stored just now, so that any span holds them all.
+    await report(`${what}, from the click to the chart`, () => following('devices/day', 'Telemetry', chart));
+    await report(`${what}, from the address to the chart`, () => opening('devices/day?show=telemetry&span=-24h', chart));
+  },
+
+  async fleet() {
+    let next = 0;
+    const register = async (lane) => {
+      while (next < option('devices')) {
+        const length = Math.min(20, option('devices') - next);
+        const ids = Array.from({ length }, () => ({ id: `pump-${String(next++).padStart(6, '0')}` }));
+        await must('POST', '/devices', ids, lane % cluster.nodes.length);
+      }
+    };
+    await Promise.all(Array.from({ length: 300 }, (_, lane) => register(lane)));
+    const what = `${option('devices')} devices`;
+    const rows = ['tbody a', 'pump-000000'];
+    await report(`${what}, Home with verdict and alarms`, () => opening('', [['.verdict', 'shards served'], ['h2', 'Open alarms: ']]));
+    await report(`${what}, Devices with rows and their number`, () => opening('devices', [rows, ['strong', ' devices']]));
+    await report(`${what}, Devices with rows`, () => opening('devices', [rows]));
+  },
+};
+
+async function measure() {
+  assert(program && wanted.every((name) => name in sections), `usage: PROGRAM [${Object.keys(sections).join('] [')}]`);
+  holdfast('cluster', 'up', '--nodes', '3', '--base-port', String(option('base-port')), '--detach');
+  try {
+    cluster = JSON.parse(fs.readFileSync(path.join(dir, 'cluster.json'), 'utf8'));
+    browser = await launch();
+    for (const name of wanted.length > 0 ? wanted : Object.keys(sections)) await sections[name]();
+  } finally {
+    await browser?.close();
+    holdfast('cluster', 'down');
+  }
+}
+
+measure()
+  .catch((error) => {
+    console.error(error);
+    process.exitCode = 1;
+  })
+  .finally(() => fs.rmSync(dir, { recursive: true }));
