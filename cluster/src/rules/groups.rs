@@ -28,7 +28,7 @@ type Judged = BTreeMap<(TenantId, String), Timestamp>;
 pub async fn run(cluster: Cluster) {
     let mut judged = Judged::new();
     loop {
-        tokio::time::sleep(TICK).await;
+        crate::grid::sleep(TICK).await;
         let me = cluster.running.me.node;
         if cluster.running.router.leader(ShardId::CATALOG) != Some(me) {
             judged.clear();
