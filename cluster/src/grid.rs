@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
+/// Longer sleeps end at multiples of this.
+pub const STEP: Duration = Duration::from_millis(200);
+
 thread_local! {
     static ORIGIN: Instant = Instant::now();
 }
@@ -23,9 +26,19 @@ pub fn next_at(period: Duration, offset: Duration) -> Instant {
     }
 }
 
-/// Sleeps until [`next`].
+/// [`next`], or the [`STEP`] that follows it where the period is no shorter than one.
+pub fn about(period: Duration) -> Instant {
+    let at = next(period);
+    let beyond = rest(at - ORIGIN.with(|origin| *origin), STEP);
+    match period < STEP || beyond.is_zero() {
+        true => at,
+        false => at + STEP - beyond,
+    }
+}
+
+/// Sleeps until [`about`].
 pub fn sleep(period: Duration) -> Sleep {
-    tokio::time::sleep_until(next(period))
+    tokio::time::sleep_until(about(period))
 }
 
 fn rest(whole: Duration, part: Duration) -> Duration {
@@ -44,6 +57,8 @@ mod tests {
         assert_eq!(next(hour), first);
         assert_eq!(next(2 * hour), first + hour);
         assert_eq!(next_at(hour, hour / 2), first - hour / 2);
+        assert_eq!(about(hour), first);
+        assert_eq!(about(hour + STEP / 2), first + STEP);
     }
 
     #[tokio::test]

@@ -42,7 +42,10 @@ fn tenants_policies_and_groups_are_changed() {
 
 #[test]
 fn drills_are_started_followed_and_stopped() {
-    look(&Cluster::up_with(3, &[("HOLDFAST_CHAOS_ALLOW_DRILLS", "true")]), "drills");
+    look(
+        &Cluster::up_with(3, &[("HOLDFAST_CHAOS_ALLOW_DRILLS", "true")]),
+        "drills",
+    );
 }
 
 #[test]

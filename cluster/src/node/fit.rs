@@ -21,7 +21,7 @@ const DISOWNED_LASTS_MS: u64 = 10_000;
 const TICK: Duration = Duration::from_millis(200);
 /// Ticks between two tellings of figures.
 const TOLD_EVERY: u64 = 5;
-/// Peers say it more than once a second; one that is silent for longer has nothing to say any more.
+/// Peers say it twice a second; one that is silent for longer has nothing to say any more.
 const TOLD_LASTS_MS: u64 = 3_000;
 /// Reasons that are kept of one peer.
 const TOLD_MAX: usize = 32;

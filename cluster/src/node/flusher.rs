@@ -75,10 +75,11 @@ impl Flusher {
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut waited = Duration::ZERO;
         let mut rested = Duration::ZERO;
+        let (mut submitted, mut noted) = (None, None);
         loop {
             let is_wanted = tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = self.watch_disk() => false,
+                () = self.watch_disk(&mut submitted) => false,
                 () = self.wanted.notified() => true,
             };
             if !is_wanted {
@@ -94,7 +95,10 @@ impl Flusher {
             self.report(unflushed);
             let is_time = is_wanted || waited >= self.interval;
             let due = unflushed >= self.bytes_max.min(self.disk.owed_max()) || (is_time && unflushed > 0);
-            self.note_written().await;
+            let written = Some(self.log.durable_changes());
+            if noted != written && self.note_written().await {
+                noted = written;
+            }
             // A flush that finds no room would stop the state's writes; there is none to gain by it.
             if due && self.disk.can_flush() {
                 waited = Duration::ZERO;
@@ -103,25 +107,25 @@ impl Flusher {
         }
     }
 
-    /// How much a killed process will have written for certain. It only ever adds a check.
-    async fn note_written(&self) {
+    /// How much a killed process will have written for certain. It only ever adds a check. Says whether it is noted.
+    async fn note_written(&self) -> bool {
         let (log, dir) = (self.log.clone(), self.dir.clone());
         let noted = self
             .background
             .call(move || log_watermark::note_soon(&dir, log.durable_changes()))
             .await;
-        if let Ok(Err(error)) = noted {
+        if let Ok(Err(error)) = &noted {
             tracing::debug!(%error, "not noted how much of the log is written");
         }
+        matches!(noted, Ok(Ok(())))
     }
 
-    /// For the time of one tick.
-    async fn watch_disk(&self) {
+    /// For the time of one tick. `submitted`: operations of the log at the last look.
+    async fn watch_disk(&self, submitted: &mut Option<u64>) {
         let end = grid::next(TICK);
-        let mut submitted = None;
         while Instant::now() < end {
             let now = Some(self.log.counters().submitted);
-            let is_idle = std::mem::replace(&mut submitted, now) == now && self.disk.level() == DiskLevel::Ample;
+            let is_idle = std::mem::replace(submitted, now) == now && self.disk.level() == DiskLevel::Ample;
             grid::sleep(if is_idle { IDLE_DISK_LOOK } else { DISK_LOOK }).await;
             self.disk.look(self.state.unflushed_bytes());
             let crowded = self.disk.level() > DiskLevel::Ample;

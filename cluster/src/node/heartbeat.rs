@@ -25,7 +25,7 @@ impl Heartbeat {
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = grid::sleep(self.interval) => self.beat(),
+                () = tokio::time::sleep_until(grid::next(self.interval)) => self.beat(),
             }
         }
     }

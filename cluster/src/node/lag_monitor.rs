@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::grid;
 
-const INTERVAL: Duration = Duration::from_millis(200);
+const INTERVAL: Duration = grid::STEP;
 /// How late a timer may fire without consequence.
 const LATE: Duration = Duration::from_millis(100);
 /// How long one late timer is remembered.

@@ -13,7 +13,7 @@ use crate::router::protocol::{Leads, KIND_LEADS, KIND_UNFIT};
 use crate::transport::{Class, Transport};
 
 /// Time between two announcements of unchanged facts.
-const REPEAT_EVERY: Duration = Duration::from_millis(600);
+const REPEAT_EVERY: Duration = Duration::from_millis(500);
 
 pub struct LeaderAnnouncer {
     pub peers: Arc<Peers>,

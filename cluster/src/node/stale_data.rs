@@ -26,7 +26,7 @@ use crate::transport::Refusal;
 const FIRST_CONTACT: Duration = Duration::from_millis(600);
 const POLL: Duration = Duration::from_millis(10);
 /// How often peers that have come since are asked.
-const LOOK_EVERY: Duration = Duration::from_millis(400);
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
 /// By peer: the run that was asked last.

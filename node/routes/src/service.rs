@@ -9,12 +9,13 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use actors::id::{ShardId, TenantId};
 use cluster::catalog::{DefinitionKey, DefinitionKind, Tenants};
+use cluster::grid;
 use node_base::backend::Backend;
 use node_base::destinations::{Destination, Destinations};
 use node_base::route::{Carrier as Me, Route as Defined, ROUTES_MAX};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{interval, timeout, MissedTickBehavior};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -27,7 +28,9 @@ use super::turn::{Room, Turns};
 /// Whoever is written to waits for devices.
 const NICE: i32 = 10;
 /// Between looks at what is defined and who leads.
-const LOOK: Duration = Duration::from_millis(250);
+const LOOK: Duration = Duration::from_millis(200);
+/// The same while there is no route.
+const IDLE_LOOK: Duration = Duration::from_millis(500);
 
 pub struct RoutesConfig {
     /// Tells this cluster's requests from another one's.
@@ -127,13 +130,12 @@ async fn follow(config: RoutesConfig, destinations: watch::Receiver<Arc<Destinat
         settled: None,
         config,
     };
-    let mut ticks = interval(LOOK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        office.look(&destinations.borrow().clone());
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            _ = ticks.tick() => office.look(&destinations.borrow().clone()),
+            () = grid::sleep(if office.running.is_empty() { IDLE_LOOK } else { LOOK }) => {}
         }
     }
     office.running.values().for_each(|running| running.stop.cancel());

@@ -9,12 +9,13 @@ use actors::id::{NodeId, ShardId, TenantId};
 use actors::rules::{Book, Notice, Settled};
 use actors::time::Timestamp;
 use cluster::api::{DeviceNotices, NoticePlace, NoticeQuery};
+use cluster::grid;
 use cluster::requests::alarms::ListNotices;
 use node_base::backend::Backend;
 use node_base::clock::now;
 use node_base::destinations::{Destination, Destinations};
 use tokio::sync::watch;
-use tokio::time::{sleep, Instant};
+use tokio::time::{sleep_until, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::calls::Calls;
@@ -59,16 +60,17 @@ type Together = (String, u8, &'static str);
 /// Works until `stop`.
 pub async fn run(desk: Desk, stop: CancellationToken) {
     let mut memory = Memory::default();
-    let (mut pause, mut looked_at) = (LOOK, None);
+    let (mut next, mut looked_at) = (grid::about(LOOK), None);
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = sleep(pause) => {}
+            () = sleep_until(next) => {}
         }
         // Also without a rule some may be owed something, of one that was there before.
         let is_seldom = memory.posts.is_empty() && !desk.somebody_is_told();
         if is_seldom && looked_at.is_some_and(|at: Instant| at.elapsed() < LOOK_SELDOM) {
+            next = grid::about(LOOK);
             continue;
         }
         let begun = Instant::now();
@@ -79,7 +81,7 @@ pub async fn run(desk: Desk, stop: CancellationToken) {
             () = desk.look(&mut memory) => {}
         }
         // A long list of what cannot be sent is not read all the time.
-        pause = LOOK.max(begun.elapsed() * 5);
+        next = Instant::now() + LOOK.max(begun.elapsed() * 5);
     }
 }
 
