@@ -10,6 +10,8 @@ use node_base::config::NodeConfig;
 use tracing::debug;
 
 const TRY_AGAIN: Duration = Duration::from_secs(2);
+/// While the cluster is being founded. Its first backup can be whole a moment later.
+const FOUNDING_LOOK: Duration = Duration::from_millis(50);
 
 /// `None`: this node has no root key, or not in a file.
 pub fn file(config: &NodeConfig, node: NodeId) -> Option<KeyFile> {
@@ -32,13 +34,14 @@ pub fn tell(config: &NodeConfig, cluster: &Cluster) {
     let (cluster, cluster_id) = (cluster.clone(), config.cluster.id.clone());
     actix_rt::spawn(async move {
         loop {
-            let history = History::of(&cluster_id, &cluster.catalog());
-            if let Some(history) = history {
-                let told = async { roots::tell(&Depot::open(&settings)?, &history, &told).await };
-                match told.await {
-                    Ok(()) => return,
-                    Err::<(), DepotError>(error) => debug!(%error, "the depot is not told yet where the root key is"),
-                }
+            let Some(history) = History::of(&cluster_id, &cluster.catalog()) else {
+                tokio::time::sleep(FOUNDING_LOOK).await;
+                continue;
+            };
+            let told = async { roots::tell(&Depot::open(&settings)?, &history, &told).await };
+            match told.await {
+                Ok(()) => return,
+                Err::<(), DepotError>(error) => debug!(%error, "the depot is not told yet where the root key is"),
             }
             tokio::time::sleep(TRY_AGAIN).await;
         }
