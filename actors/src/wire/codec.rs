@@ -111,6 +111,60 @@ fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), bincode::error:
     }
 }
 
+/// Reads bare bincode field by field, without allocating: for the one type that every replica reads of every message.
+/// `None` for whatever [`encode`] would not have written so; [`decode`] then says what that is.
+pub struct Fields<'a>(pub &'a [u8]);
+
+impl<'a> Fields<'a> {
+    /// Any unsigned number but a `u8`; also a length, and the place of an enum's variant.
+    #[inline]
+    pub fn number<T: TryFrom<u64>>(&mut self) -> Option<T> {
+        let (number, least) = match self.take::<1>()? {
+            [small @ ..=250] => (small.into(), 0),
+            [251] => (u16::from_le_bytes(self.take()?).into(), 251),
+            [252] => (u32::from_le_bytes(self.take()?).into(), 1 << 16),
+            [253] => (u64::from_le_bytes(self.take()?), 1 << 32),
+            _ => return None,
+        };
+        T::try_from(number).ok().filter(|_| number >= least)
+    }
+
+    #[inline]
+    pub fn flag(&mut self) -> Option<bool> {
+        match self.take()? {
+            [0] => Some(false),
+            [1] => Some(true),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub fn bytes(&mut self) -> Option<&'a [u8]> {
+        let len = self.number()?;
+        self.0.split_off(..len)
+    }
+
+    #[inline]
+    pub fn text(&mut self) -> Option<&'a str> {
+        std::str::from_utf8(self.bytes()?).ok()
+    }
+
+    #[inline]
+    pub fn optional<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<Option<T>> {
+        match self.flag()? {
+            true => read(self).map(Some),
+            false => Some(None),
+        }
+    }
+
+    #[inline]
+    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (first, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(*first)
+    }
+}
+
 fn checksum(version: u8, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&[version]), body)
 }

@@ -15,7 +15,8 @@ use actors::wire::codec;
 use bytes::Bytes;
 
 use super::alarms;
-use super::batch::{self, Item};
+use super::batch::Item;
+use super::batch_reader::Reader;
 use super::cache::{Bounds, Held, StateCache};
 use super::census::Census;
 use super::messages;
@@ -278,9 +279,11 @@ fn project(
 impl Apply for ShardApply {
     fn apply(&mut self, at: Position, payload: &Bytes, rows: &mut Rows<'_>) -> io::Result<Applied> {
         let mut applied = Applied::default();
-        for (position, item) in (0u32..).zip(batch::items(payload)) {
+        let mut items = Reader::new(payload);
+        for position in 0u32.. {
+            let Some(item) = items.read() else { break };
             let fit = match item {
-                Ok(item) => self.apply_item((at, position), &item, rows)?,
+                Ok(item) => self.apply_item((at, position), item, rows)?,
                 Err(error) => {
                     // Past the log's checksums, so every replica skips the same bytes.
                     tracing::error!(index = at.index, %error, "rest of a batch cannot be read");

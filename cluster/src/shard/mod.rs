@@ -6,6 +6,7 @@
 pub mod alarms;
 pub mod apply;
 pub mod batch;
+mod batch_reader;
 mod cache;
 mod census;
 pub mod due;

@@ -1,0 +1,204 @@
+//! Reads the items of a payload one over the other, for whoever applies them.
+//!
+//! Most are one message and nothing else. Those are read by hand into the memory of the one before, which takes a
+//! fraction of decoding them anew; [`super::batch::items`] says what the result must be.
+
+use actors::device::{Event, Telemetry, TelemetryRecorded};
+use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::time::Timestamp;
+use actors::wire::codec::{self, CodecError, Fields};
+
+use super::batch::Item;
+
+/// The place of [`Event::TelemetryRecorded`] among its variants.
+const TELEMETRY_RECORDED: u32 = 9;
+
+pub struct Reader<'a> {
+    rest: &'a [u8],
+    item: Option<Item>,
+}
+
+impl<'a> Reader<'a> {
+    /// `payload` is without its first byte.
+    pub fn new(payload: &'a [u8]) -> Self {
+        Self {
+            rest: payload,
+            item: None,
+        }
+    }
+
+    /// Nothing follows an error.
+    pub fn read(&mut self) -> Option<Result<&Item, CodecError>> {
+        let bytes = std::mem::take(&mut self.rest);
+        if bytes.is_empty() {
+            return None;
+        }
+        let mut fields = Fields(bytes);
+        match self.item.as_mut().and_then(|item| read_over(item, &mut fields)) {
+            Some(()) => self.rest = fields.0,
+            None => match codec::decode_prefix(bytes) {
+                Ok((item, used)) => (self.item, self.rest) = (Some(item), &bytes[used..]),
+                Err(error) => return Some(Err(error)),
+            },
+        }
+        self.item.as_ref().map(Ok)
+    }
+}
+
+/// If both are one message. Otherwise `item` may be left half overwritten.
+fn read_over(item: &mut Item, fields: &mut Fields<'_>) -> Option<()> {
+    let Item {
+        key,
+        prev_version,
+        at,
+        events,
+    } = item;
+    let [Event::TelemetryRecorded(recorded)] = &mut events[..] else {
+        return None;
+    };
+    let (tenant, device) = (TenantId(fields.number()?), fields.text()?);
+    (*prev_version, *at) = (fields.number()?, Timestamp(fields.number()?));
+    if (fields.number()?, fields.number()?) != (1usize, TELEMETRY_RECORDED) {
+        return None;
+    }
+    if (key.tenant, key.device.as_str()) != (tenant, device) {
+        *key = DeviceKey::new(tenant, DeviceId::parse(device).ok()?);
+    }
+    let TelemetryRecorded {
+        seq,
+        ordinal,
+        will,
+        packet,
+        message_ids_max,
+        packet_ids_max,
+        telemetry,
+    } = &mut **recorded;
+    (*seq, *ordinal, *will) = (fields.number()?, fields.number()?, fields.flag()?);
+    *packet = fields.optional(|fields| Some((fields.number()?, fields.number()?)))?;
+    (*message_ids_max, *packet_ids_max) = (fields.number()?, fields.number()?);
+    read_telemetry(telemetry, fields)
+}
+
+fn read_telemetry(telemetry: &mut Telemetry, fields: &mut Fields<'_>) -> Option<()> {
+    let Telemetry {
+        stream,
+        content_type,
+        properties,
+        device_time,
+        message_id,
+        body,
+    } = telemetry;
+    fields.text()?.clone_into(stream);
+    replace(content_type, fields.optional(Fields::text)?);
+    let count = fields.number()?;
+    properties.truncate(count);
+    for place in 0..count {
+        let (name, value) = (fields.text()?, fields.text()?);
+        match properties.get_mut(place) {
+            Some(property) => {
+                name.clone_into(&mut property.0);
+                value.clone_into(&mut property.1);
+            }
+            None => properties.push((name.to_owned(), value.to_owned())),
+        }
+    }
+    *device_time = fields.optional(Fields::number)?.map(Timestamp);
+    replace(message_id, fields.optional(Fields::text)?);
+    fields.bytes()?.clone_into(body);
+    Some(())
+}
+
+fn replace(kept: &mut Option<String>, text: Option<&str>) {
+    match text {
+        Some(text) => text.clone_into(kept.get_or_insert_default()),
+        None => *kept = None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::option;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::shard::batch;
+
+    /// Of each length that a number may take.
+    fn number() -> impl Strategy<Value = u64> {
+        (any::<u64>(), 0..64u32).prop_map(|(number, shift)| number >> shift)
+    }
+
+    fn telemetry() -> impl Strategy<Value = Telemetry> {
+        let text = || "[aä]{0,4}";
+        let optional = (option::of(text()), option::of(number()), option::of(text()));
+        (text(), vec((text(), text()), 0..3), optional, vec(any::<u8>(), 0..300)).prop_map(
+            |(stream, properties, (content_type, time, message_id), body)| Telemetry {
+                stream,
+                content_type,
+                properties,
+                device_time: time.map(Timestamp),
+                message_id,
+                body,
+            },
+        )
+    }
+
+    fn message() -> impl Strategy<Value = Event> {
+        let packet = option::of((any::<u16>(), number()));
+        (number(), number(), any::<(bool, u16, u16)>(), packet, telemetry()).prop_map(
+            |(seq, ordinal, (will, message_ids_max, packet_ids_max), packet, telemetry)| {
+                Event::TelemetryRecorded(Box::new(TelemetryRecorded {
+                    seq,
+                    ordinal,
+                    will,
+                    packet,
+                    message_ids_max,
+                    packet_ids_max,
+                    telemetry,
+                }))
+            },
+        )
+    }
+
+    fn item(events: impl Strategy<Value = Vec<Event>>) -> impl Strategy<Value = Item> {
+        (1..3u32, "[ab]{1,2}", number(), number(), events).prop_map(|(tenant, id, prev_version, at, events)| Item {
+            key: DeviceKey::new(TenantId(tenant), DeviceId::parse(&id).unwrap()),
+            prev_version,
+            at: Timestamp(at),
+            events,
+        })
+    }
+
+    fn any_item() -> impl Strategy<Value = Item> {
+        let event = prop_oneof![message(), Just(Event::DeviceDeleted)];
+        item(prop_oneof![3 => vec(message(), 1), 1 => vec(event, 0..3)])
+    }
+
+    proptest! {
+        #[test]
+        fn a_message_is_read_by_hand_over_any_other(mut former in item(vec(message(), 1)), next in item(vec(message(), 1))) {
+            let bytes = codec::encode(&next);
+            let mut fields = Fields(&bytes);
+            prop_assert_eq!(read_over(&mut former, &mut fields), Some(()));
+            prop_assert_eq!((former, fields.0), (next, &[][..]));
+        }
+
+        /// Replicas of another version decode every item.
+        #[test]
+        fn any_payload_reads_as_it_decodes(
+            items in vec(any_item(), 1..6),
+            changed in vec(any::<(prop::sample::Index, u8)>(), 0..3),
+            missing in prop_oneof![Just(0), 0..40usize],
+        ) {
+            let mut bytes: Vec<u8> = items.iter().flat_map(codec::encode).collect();
+            for (at, byte) in changed {
+                *at.get_mut(&mut bytes) = byte;
+            }
+            bytes.truncate(bytes.len().saturating_sub(missing));
+            let mut reader = Reader::new(&bytes);
+            let read: Vec<_> = std::iter::from_fn(|| Some(reader.read()?.cloned())).collect();
+            prop_assert_eq!(read, batch::items(&bytes).collect::<Vec<_>>());
+        }
+    }
+}
