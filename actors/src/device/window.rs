@@ -181,7 +181,7 @@ impl<const N: usize> Ring<N> {
     pub(super) const EMPTY: Self = Self { bytes: Vec::new() };
 
     pub(super) fn entries(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
-        self.bytes.chunks_exact(N)
+        self.bytes.as_chunks::<N>().0.iter().map(|entry| &entry[..])
     }
 
     pub(super) fn push(&mut self, entry: &[u8; N], count_max: u16) {
@@ -195,6 +195,10 @@ impl<const N: usize> Ring<N> {
 
     /// Takes out every entry that is `gone`.
     fn forget(&mut self, gone: impl Fn(&[u8]) -> bool) {
+        // With every message, and mostly none is: this loop is much the quicker one.
+        if !self.entries().any(&gone) {
+            return;
+        }
         let mut at = 0;
         while let Some(entry) = self.bytes.get(at..at + N) {
             if gone(entry) {

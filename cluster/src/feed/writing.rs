@@ -182,6 +182,10 @@ impl Feeds {
         }
         let batch = open.batches.back_mut().expect("there is one now");
         let before = batch.bytes.len();
+        if before >= SHORT_BYTES && batch.bytes.capacity() < BATCH_BYTES {
+            // All at once, with room for the record that fills it: growing costs copies.
+            batch.bytes.reserve_exact(BATCH_BYTES + SHORT_BYTES - before);
+        }
         let added = feed::append(&mut batch.bytes, write);
         head.digest = xxh3_64_with_seed(&batch.bytes[before..], head.digest);
         head.at = head.at.max(at);

@@ -1,14 +1,13 @@
 //! The applied state of devices that were written lately: what the store does not hold yet, and
 //! what need not be read back from it.
 
-use std::collections::hash_map::Entry;
-use std::hash::BuildHasherDefault;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::io;
 
 use actors::device::{DeviceState, Section};
 use actors::id::DeviceKey;
 use actors::rules::Tracks;
-use xxhash_rust::xxh3::Xxh3Default;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::packs::OpenPack;
 use super::{alarms, rows};
@@ -40,14 +39,23 @@ pub struct Held {
 #[derive(Clone, Copy, Default)]
 struct Size {
     /// What is written whenever anything has changed.
-    core: usize,
+    core: u32,
     /// What has rows of its own.
-    beside: usize,
+    beside: u32,
 }
 
 impl Size {
+    fn new(core: usize, beside: usize) -> Self {
+        let [core, beside] = [core, beside].map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX));
+        Self { core, beside }
+    }
+
+    fn core(self) -> usize {
+        self.core as usize
+    }
+
     fn all(self) -> usize {
-        self.core + self.beside
+        self.core() + self.beside as usize
     }
 }
 
@@ -70,23 +78,36 @@ impl Held {
         let document = |section| self.state.twin.section(section).json.as_deref();
         let documents = Section::ALL.map(|section| document(section).map_or(0, str::len));
         let messages = self.state.messages();
-        self.size = Size {
-            core: CORE_BYTES
-                + will.map_or(0, |will| will.telemetry.bytes())
-                + filters.sum::<usize>()
-                + session.map_or(0, |session| size_of_val(&*session.refused)),
-            beside: self.state.windows.heap_bytes()
-                + documents.iter().sum::<usize>()
-                + size_of_val(&*messages.queue)
-                + size_of_val(&*messages.dead)
-                + self.state.rules.as_deref().map_or(0, Tracks::heap_bytes),
-        };
+        let core = CORE_BYTES
+            + will.map_or(0, |will| will.telemetry.bytes())
+            + filters.sum::<usize>()
+            + session.map_or(0, |session| size_of_val(&*session.refused));
+        let beside = self.state.windows.heap_bytes()
+            + documents.iter().sum::<usize>()
+            + size_of_val(&*messages.queue)
+            + size_of_val(&*messages.dead)
+            + self.state.rules.as_deref().map_or(0, Tracks::heap_bytes);
+        self.size = Size::new(core, beside);
     }
 }
 
 /// Never iterated, and hashed with a fixed seed: no run differs from another by it.
 #[allow(clippy::disallowed_types)]
-type Map = std::collections::HashMap<DeviceKey, Box<Held>, BuildHasherDefault<Xxh3Default>>;
+type Map = std::collections::HashMap<DeviceKey, Box<Held>, BuildHasherDefault<KeyHasher>>;
+
+/// For a few short pieces: xxh3's own hasher sets up a buffer of 256 bytes first.
+#[derive(Default)]
+struct KeyHasher(u64);
+
+impl Hasher for KeyHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64_with_seed(bytes, self.0);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
 
 /// Two generations: when the young one is full it becomes the old one, and what was not used
 /// since then is dropped. Changed devices are always in the young one, and are never dropped.
@@ -132,15 +153,15 @@ impl StateCache {
         load: impl FnOnce() -> io::Result<DeviceState>,
         change: impl FnOnce(&mut Held) -> (T, bool),
     ) -> io::Result<T> {
-        let held = match self.young.entry(key.clone()) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
+        let held = match self.young.get_mut(key) {
+            Some(held) => held,
+            None => {
                 let held = match self.old.remove(key) {
                     Some(held) => held,
                     None => Box::new(Held::new(load()?)),
                 };
                 self.bytes += held.size.all();
-                entry.insert(held)
+                self.young.entry(key.clone()).or_insert(held)
             }
         };
         let (packed, size) = (held.pack.len_bytes(), held.size);
@@ -148,10 +169,10 @@ impl StateCache {
         self.telemetry_bytes = (self.telemetry_bytes + held.pack.len_bytes()).saturating_sub(packed);
         self.bytes = self.bytes + held.size.all() - size.all();
         if held.changed {
-            self.core_bytes = self.core_bytes + held.size.core - size.core;
+            self.core_bytes = self.core_bytes + held.size.core() - size.core();
         } else if changed {
             held.changed = true;
-            self.core_bytes += held.size.core;
+            self.core_bytes += held.size.core();
             self.changed.push(key.clone());
         }
         Ok(result)

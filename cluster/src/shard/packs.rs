@@ -19,6 +19,10 @@ use crate::storage::StateView;
 
 /// A pack of this many bytes takes no more messages.
 const PACK_BYTES_MAX: usize = 32 * 1024;
+/// About what a pack of one message has beside it.
+const FRAMING_BYTES: usize = 48;
+/// A pack begins with room for at most so many messages like its first: room does not count as held back.
+const GUESSED_MAX: usize = 64;
 
 #[derive(Serialize)]
 struct MessageRef<'a> {
@@ -39,9 +43,11 @@ struct Message {
 /// The newest messages of a device, not yet in the store: consecutive, oldest first.
 #[derive(Default)]
 pub struct OpenPack {
-    last_seq: u64,
-    count: u64,
+    /// The row's value: the first seq, then the messages. Empty without any.
     bytes: Vec<u8>,
+    count: u32,
+    /// What the last pack came to; a guess at the next, since growing costs copies.
+    former_bytes: u32,
 }
 
 impl OpenPack {
@@ -59,8 +65,13 @@ impl OpenPack {
         also: impl FnOnce(&[u8]),
     ) {
         #[cfg(feature = "planted")]
-        if seq <= self.last_seq {
+        if self.last_seq().is_some_and(|last| seq <= last) {
             self.close(key, rows);
+        }
+        if self.bytes.is_empty() {
+            let (one, guess) = (telemetry.bytes() + FRAMING_BYTES, self.former_bytes as usize * 5 / 4);
+            self.bytes.reserve_exact(guess.clamp(one, one * GUESSED_MAX));
+            self.bytes.extend_from_slice(&seq.to_be_bytes());
         }
         let message = MessageRef {
             at,
@@ -71,7 +82,6 @@ impl OpenPack {
         let before = self.bytes.len();
         codec::encode_into(&mut self.bytes, &message);
         also(&self.bytes[before..]);
-        self.last_seq = seq;
         self.count += 1;
         if self.bytes.len() >= PACK_BYTES_MAX {
             self.close(key, rows);
@@ -80,19 +90,20 @@ impl OpenPack {
 
     /// What is in it becomes a row.
     pub fn close(&mut self, key: &DeviceKey, rows: &mut Rows<'_>) {
-        if self.count == 0 {
-            return;
-        }
-        let mut value = Vec::with_capacity(8 + self.bytes.len());
-        value.extend_from_slice(&(self.last_seq - self.count + 1).to_be_bytes());
-        value.append(&mut self.bytes);
-        rows.put(rows.space.telemetry(key, self.last_seq), value);
-        *self = Self::default();
+        let Some(last_seq) = self.last_seq() else { return };
+        let value = std::mem::take(self).bytes;
+        self.former_bytes = value.len().min(PACK_BYTES_MAX) as u32;
+        rows.put(rows.space.telemetry(key, last_seq), value);
+    }
+
+    fn last_seq(&self) -> Option<u64> {
+        let first = u64::from_be_bytes(*self.bytes.first_chunk()?);
+        Some(first + u64::from(self.count - 1))
     }
 
     /// Messages below `before_seq` will not be wanted any more.
     pub fn forget_below(&mut self, before_seq: u64) {
-        if self.last_seq < before_seq {
+        if self.last_seq().is_some_and(|last| last < before_seq) {
             *self = Self::default();
         }
     }

@@ -13,12 +13,16 @@ use crate::raft::machine::Rows;
 use crate::storage::keys::{DueKind, DueRow, Space};
 use crate::storage::{StateStore, StateView};
 
+/// About the row of a device with a session, without its windows.
+const PLAIN_CORE_BYTES: usize = 160;
+
 /// The state as a row: without the twin's documents and the message queue, which have rows of
 /// their own.
 pub fn encode_core(state: &mut DeviceState) -> Vec<u8> {
     let documents = state.twin.take_documents();
     let queue = state.messages.as_deref_mut().map(std::mem::take);
-    let bytes = codec::encode(state);
+    let mut bytes = Vec::with_capacity(PLAIN_CORE_BYTES + state.windows.heap_bytes());
+    codec::encode_into(&mut bytes, state);
     state.twin.put_documents(documents);
     if let (Some(kept), Some(queue)) = (state.messages.as_deref_mut(), queue) {
         *kept = queue;

@@ -463,7 +463,8 @@ impl Space {
     }
 
     fn before_kind(self) -> Vec<u8> {
-        let mut key = Vec::with_capacity(160);
+        // Enough for most. Rows wait in memory until they are settled, and their keys with them.
+        let mut key = Vec::with_capacity(64);
         key.push(SHARD);
         key.extend_from_slice(&self.shard.0.to_be_bytes());
         key.extend_from_slice(&self.generation.to_be_bytes());
