@@ -24,7 +24,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector as Rustls, TlsStream};
 
@@ -304,7 +304,7 @@ impl Connector for TlsConnector {
         async move {
             let config = config.map_err(io::Error::other)?;
             let stream = connecting.await?;
-            let shaking = Rustls::from(Arc::new(config)).connect(address.ip().into(), stream);
+            let shaking = Rustls::from(Arc::new(config)).connect(address.ip().into(), buffered(stream));
             let shaking = async move {
                 let shaken = shaking.await;
                 if let (Err(error), Some(without)) = (&shaken, without) {
@@ -346,7 +346,7 @@ impl Listener for Accepting {
                 if mode == PeerMode::Accept && !says_tls(&stream).await? {
                     return Ok(Wire::Plain(stream));
                 }
-                let shaken = TlsAcceptor::from(server).accept(stream).await?;
+                let shaken = TlsAcceptor::from(server).accept(buffered(stream)).await?;
                 Ok(Wire::Tls(Box::new(TlsStream::from(shaken))))
             };
             let certified = Arc::<OnceLock<Certified>>::default();
@@ -361,6 +361,12 @@ impl Listener for Accepting {
         }
         .boxed()
     }
+}
+
+/// rustls asks for 4 KiB at a time, and frames between nodes have hundreds.
+fn buffered(stream: TcpStream) -> BufReader<TcpStream> {
+    const READ_BYTES: usize = 64 * 1024;
+    BufReader::with_capacity(READ_BYTES, stream)
 }
 
 /// First byte of a TLS handshake; our own begins with `transport::hello::MAGIC`.
@@ -390,7 +396,7 @@ enum State {
 }
 
 enum Wire {
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<BufReader<TcpStream>>>),
     Plain(TcpStream),
 }
 
