@@ -458,18 +458,22 @@ impl Drop for ConnectionGuard {
     }
 }
 
+/// What is over soon is boxed: the task keeps room for all that it ever holds, as long as the connection lasts.
 async fn serve(guard: ConnectionGuard, stream: std::net::TcpStream, peer: SocketAddr, below: Below) {
     let Ok(stream) = TcpStream::from_std(stream) else {
         return metrics::rejected("closed_before_connect");
     };
-    let shared = guard.shared.clone();
     let Some(carrier) = Box::pin(carry(stream, &below)).await else {
         return metrics::rejected("tls_failed");
     };
-    if !below.websocket {
-        return speak(guard, Stream::Bare(carrier), peer).await;
+    match below.websocket {
+        true => Box::pin(upgrade_and_speak(guard, carrier, peer)).await,
+        false => speak(guard, Stream::Bare(carrier), peer).await,
     }
-    if let Some(upgraded) = Box::pin(upgrade::accept(&shared, carrier, Vec::new(), peer)).await {
+}
+
+async fn upgrade_and_speak(guard: ConnectionGuard, carrier: Carrier, peer: SocketAddr) {
+    if let Some(upgraded) = Box::pin(upgrade::accept(&guard.shared, carrier, Vec::new(), peer)).await {
         Box::pin(serve_websocket(guard, upgraded, peer)).await;
     }
 }

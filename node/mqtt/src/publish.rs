@@ -3,6 +3,8 @@
 //! Everything that can be refused without the device's state is refused before an ordinal is
 //! given; what has an ordinal is carried out, or the connection ends without a PUBACK.
 
+use std::fmt::Write as _;
+
 use actors::device::{check_telemetry, Command, Delivery, Origin, Refusal, Telemetry};
 use actors::ports::{CallResult, Reply};
 use actors::time::Timestamp;
@@ -411,5 +413,8 @@ fn receipt_of(outcome: &Outcome) -> Option<Receipt> {
 }
 
 fn receipt_property(receipt: Receipt) -> UserProperties {
-    vec![(RECEIPT, ByteString::from(receipt.to_string()))]
+    // Room for the usual ones: `to_string` would grow twice.
+    let mut text = String::with_capacity(32);
+    write!(text, "{receipt}").expect("writing to memory cannot fail");
+    vec![(RECEIPT, ByteString::from(text))]
 }
