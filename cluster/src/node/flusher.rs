@@ -22,7 +22,7 @@ use crate::storage::{log_watermark, LogStore, StateStore};
 use crate::transport::{Refusal, Transport};
 
 const TICK: Duration = Duration::from_secs(1);
-/// Twice this, and the applied state of a silent device is no longer kept in memory.
+/// Twice this, and neither the applied state of a silent device nor an entry of the log is kept in memory.
 const REST_EVERY: Duration = Duration::from_secs(10);
 /// How often the disk is looked at: somebody else may fill it at once.
 const DISK_LOOK: Duration = Duration::from_millis(20);
@@ -88,7 +88,7 @@ impl Flusher {
             }
             if rested >= REST_EVERY {
                 rested = Duration::ZERO;
-                self.peers.groups().iter().for_each(|group| group.shared.rest());
+                self.peers.groups().iter().for_each(|group| group.shed_memory());
             }
             let held: usize = self.peers.groups().iter().map(|g| g.shared.held_bytes()).sum();
             let unflushed = self.state.unflushed_bytes().saturating_add(held as u64);

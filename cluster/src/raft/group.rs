@@ -414,6 +414,12 @@ impl Group {
         }
     }
 
+    /// Called now and then: what was not used since the last time leaves memory.
+    pub fn shed_memory(&self) {
+        self.shared.rest();
+        self.log.rest();
+    }
+
     /// Lets openraft purge the log up to what is durable.
     pub async fn snapshot_metadata(&self) {
         let _ = self.raft.trigger().snapshot().await;

@@ -1,9 +1,8 @@
 //! openraft's log storage over the node's one [`LogStore`].
 //!
-//! Keeps the newest entries of the group in memory, so that replication and apply read the disk
+//! Keeps the newest entries of the group [in memory](Tail), so that replication and apply read the disk
 //! only for a follower that is far behind.
 
-use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -16,13 +15,11 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
+use super::tail::Tail;
 use super::types::{Entry, EntryPayload, LogId, Membership, Payload, TypeConfig, Vote};
 use crate::storage::shard_watermarks::{ShardWatermark, ShardWatermarks};
 use crate::storage::{LogOp, LogRecord, LogStore};
 
-/// Entries kept in memory per group, by count and by bytes; older ones are read from disk.
-const TAIL_ENTRIES_MAX: usize = 4096;
-const TAIL_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Turns of the loop from the first queued append to waking the writer: as many as it takes from a
 /// peer's append being received to this node's own round, which it sets off, being queued.
 const WAKE_TURNS: usize = 6;
@@ -106,9 +103,14 @@ impl GroupLog {
     }
 
     /// Where the newest entries begin that together have at most `bytes_max` bytes; `None` while
-    /// all that are in memory have no more.
+    /// all that the tail knows of have no more.
     pub fn newest_within(&self, bytes_max: usize) -> Option<u64> {
         self.lock().tail.newest_within(bytes_max)
+    }
+
+    /// See [`Tail::rest`].
+    pub fn rest(&self) {
+        self.lock().tail.rest();
     }
 
     /// The payload of a normal entry that is there.
@@ -424,83 +426,6 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
         Bound::Unbounded => u64::MAX,
     };
     (from, to)
-}
-
-/// The newest entries, consecutive.
-#[derive(Default)]
-struct Tail {
-    entries: VecDeque<(Entry, usize)>,
-    bytes: usize,
-}
-
-impl Tail {
-    fn push(&mut self, entry: Entry, len: usize) {
-        if let Some((last, _)) = self.entries.back() {
-            if last.log_id.index + 1 != entry.log_id.index {
-                self.entries.clear();
-                self.bytes = 0;
-            }
-        }
-        self.bytes += len;
-        self.entries.push_back((entry, len));
-        while self.entries.len() > TAIL_ENTRIES_MAX || (self.bytes > TAIL_BYTES_MAX && self.entries.len() > 1) {
-            self.pop_front();
-        }
-    }
-
-    fn pop_front(&mut self) {
-        if let Some((_, len)) = self.entries.pop_front() {
-            self.bytes -= len;
-        }
-    }
-
-    fn first_index(&self) -> Option<u64> {
-        self.entries.front().map(|(entry, _)| entry.log_id.index)
-    }
-
-    fn newest_within(&self, bytes_max: usize) -> Option<u64> {
-        let mut bytes = 0;
-        let too_old = self.entries.iter().rev().find(|(_, len)| {
-            bytes += len;
-            bytes > bytes_max
-        });
-        too_old.map(|(entry, _)| entry.log_id.index + 1)
-    }
-
-    fn truncate_after(&mut self, last_kept: Option<u64>) {
-        while let Some((entry, len)) = self.entries.back() {
-            if last_kept.is_some_and(|kept| entry.log_id.index <= kept) {
-                break;
-            }
-            self.bytes -= len;
-            self.entries.pop_back();
-        }
-    }
-
-    fn purge(&mut self, up_to: u64) {
-        while self.first_index().is_some_and(|first| first <= up_to) {
-            self.pop_front();
-        }
-    }
-
-    /// `None` when the start of the range is not held.
-    fn range(&self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
-        let first = self.first_index()?;
-        if from < first {
-            return None;
-        }
-        let mut bytes = 0;
-        let mut found = Vec::new();
-        let skip = usize::try_from(from - first).ok()?;
-        for (entry, len) in self.entries.iter().skip(skip) {
-            if entry.log_id.index >= to || (bytes > 0 && bytes + len > bytes_max) {
-                break;
-            }
-            bytes += len;
-            found.push(entry.clone());
-        }
-        Some(found)
-    }
 }
 
 const KIND_BLANK: u8 = 0;

@@ -15,6 +15,7 @@ mod rest;
 pub mod retire;
 pub mod rpc;
 pub mod snapshot;
+mod tail;
 #[cfg(test)]
 mod tests;
 pub mod types;

@@ -41,6 +41,7 @@ enum Step {
     Vote(u64),
     Committed,
     Reopen,
+    Rest,
     Read {
         skip: u64,
         count: u64,
@@ -55,6 +56,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (1..50u64).prop_map(Step::Vote),
         1 => Just(Step::Committed),
         1 => Just(Step::Reopen),
+        3 => Just(Step::Rest),
         4 => (0..60u64, 0..60u64).prop_map(|(skip, count)| Step::Read { skip, count }),
     ]
 }
@@ -135,6 +137,7 @@ async fn story(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 store.crash();
                 log = open(&store);
             }
+            Step::Rest => log.rest(),
             Step::Read { skip, count } => {
                 let from = model.purged.map_or(0, |p| p + 1) + skip;
                 let expected: Vec<_> = model

@@ -1,0 +1,127 @@
+//! The newest entries of a group's log, in memory. Older ones are read from the disk.
+
+use std::collections::VecDeque;
+
+use super::types::Entry;
+
+const ENTRIES_MAX: usize = 4096;
+const BYTES_MAX: usize = 8 * 1024 * 1024;
+
+#[derive(Default)]
+pub(super) struct Tail {
+    /// The index after the newest entry.
+    end: u64,
+    /// Bytes of each entry up to there. They outlast the entries: how much of the log is kept depends on them.
+    lens: VecDeque<usize>,
+    bytes: usize,
+    /// The newest of those.
+    entries: VecDeque<Entry>,
+    /// Where it ended at the last [`Self::rest`].
+    rested_at: u64,
+}
+
+impl Tail {
+    pub fn push(&mut self, entry: Entry, len: usize) {
+        if entry.log_id.index != self.end {
+            *self = Self::default();
+        }
+        self.end = entry.log_id.index + 1;
+        self.bytes += len;
+        self.lens.push_back(len);
+        self.entries.push_back(entry);
+        while self.lens.len() > ENTRIES_MAX || (self.bytes > BYTES_MAX && self.lens.len() > 1) {
+            self.pop_front();
+        }
+    }
+
+    fn pop_front(&mut self) {
+        self.bytes -= self.lens.pop_front().unwrap_or(0);
+        if self.entries.len() > self.lens.len() {
+            self.entries.pop_front();
+        }
+    }
+
+    /// Called now and then: entries that were here the last time leave memory, so that a quiet group holds none.
+    pub fn rest(&mut self) {
+        let until = std::mem::replace(&mut self.rested_at, self.end);
+        let old = self.entries.partition_point(|entry| entry.log_id.index < until);
+        self.entries.drain(..old);
+        self.entries.shrink_to(2 * self.entries.len());
+    }
+
+    /// Where the newest entries begin that together have at most `bytes_max` bytes; `None` if all have no more.
+    pub fn newest_within(&self, bytes_max: usize) -> Option<u64> {
+        let mut bytes = 0;
+        let within = self.lens.iter().rev().position(|len| {
+            bytes += len;
+            bytes > bytes_max
+        });
+        within.map(|count| self.end - count as u64)
+    }
+
+    pub fn truncate_after(&mut self, last_kept: Option<u64>) {
+        while last_kept.is_none_or(|kept| self.end > kept + 1) {
+            let Some(len) = self.lens.pop_back() else { break };
+            self.entries.pop_back();
+            self.bytes -= len;
+            self.end -= 1;
+        }
+        self.rested_at = self.rested_at.min(self.end);
+    }
+
+    pub fn purge(&mut self, up_to: u64) {
+        while !self.lens.is_empty() && self.end - self.lens.len() as u64 <= up_to {
+            self.pop_front();
+        }
+    }
+
+    /// At least one entry if any, then up to `bytes_max` bytes. `None` when the start of the range is not held.
+    pub fn range(&self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
+        let skip = usize::try_from(from.checked_sub(self.entries.front()?.log_id.index)?).ok()?;
+        let lens = self.lens.range(self.lens.len() - self.entries.len()..);
+        let mut bytes = 0;
+        let mut found = Vec::new();
+        for (entry, len) in self.entries.iter().skip(skip).zip(lens.skip(skip)) {
+            if entry.log_id.index >= to || (bytes > 0 && bytes + len > bytes_max) {
+                break;
+            }
+            bytes += len;
+            found.push(entry.clone());
+        }
+        Some(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::testing::normal;
+
+    fn push(tail: &mut Tail, indexes: std::ops::Range<u64>) {
+        indexes.for_each(|index| tail.push(normal(1, index, Bytes::new()), 100));
+    }
+
+    fn held_from(tail: &Tail, from: u64) -> Option<Vec<u64>> {
+        let found = tail.range(from, u64::MAX, usize::MAX)?;
+        Some(found.iter().map(|entry| entry.log_id.index).collect())
+    }
+
+    #[test]
+    fn entries_leave_memory_at_the_second_rest_and_their_lengths_stay() {
+        let mut tail = Tail::default();
+        push(&mut tail, 5..8);
+        tail.rest();
+        push(&mut tail, 8..10);
+        assert_eq!(held_from(&tail, 5), Some(vec![5, 6, 7, 8, 9]));
+        tail.rest();
+        assert_eq!((held_from(&tail, 7), held_from(&tail, 8)), (None, Some(vec![8, 9])));
+        tail.rest();
+        assert_eq!((held_from(&tail, 9), tail.entries.capacity()), (None, 0));
+        assert_eq!(
+            [399, 499, 500].map(|max| tail.newest_within(max)),
+            [Some(7), Some(6), None]
+        );
+    }
+}
