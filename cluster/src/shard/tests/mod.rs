@@ -8,3 +8,4 @@ mod searching;
 /// The random commands that the device rules are tested with.
 #[path = "../../../../actors/tests/common/mod.rs"]
 mod stories;
+mod sweeps;
