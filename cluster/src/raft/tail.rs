@@ -16,8 +16,8 @@ pub(super) struct Tail {
     bytes: usize,
     /// The newest of those.
     entries: VecDeque<Entry>,
-    /// Where it ended at the last [`Self::rest`].
-    rested_at: u64,
+    /// The oldest index that was pushed or read since the last [`Self::rest`].
+    used_from: u64,
 }
 
 impl Tail {
@@ -41,9 +41,10 @@ impl Tail {
         }
     }
 
-    /// Called now and then: entries that were here the last time leave memory, so that a quiet group holds none.
+    /// Called now and then: entries that nobody has used since the last time leave memory, so that a quiet group holds
+    /// none. What is offered again and again to a follower that is away stays.
     pub fn rest(&mut self) {
-        let until = std::mem::replace(&mut self.rested_at, self.end);
+        let until = std::mem::replace(&mut self.used_from, self.end);
         let old = self.entries.partition_point(|entry| entry.log_id.index < until);
         self.entries.drain(..old);
         self.entries.shrink_to(2 * self.entries.len());
@@ -66,7 +67,7 @@ impl Tail {
             self.bytes -= len;
             self.end -= 1;
         }
-        self.rested_at = self.rested_at.min(self.end);
+        self.used_from = self.used_from.min(self.end);
     }
 
     pub fn purge(&mut self, up_to: u64) {
@@ -76,8 +77,9 @@ impl Tail {
     }
 
     /// At least one entry if any, then up to `bytes_max` bytes. `None` when the start of the range is not held.
-    pub fn range(&self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub fn range(&mut self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let skip = usize::try_from(from.checked_sub(self.entries.front()?.log_id.index)?).ok()?;
+        self.used_from = self.used_from.min(from);
         let lens = self.lens.range(self.lens.len() - self.entries.len()..);
         let mut bytes = 0;
         let mut found = Vec::new();
@@ -103,9 +105,8 @@ mod tests {
         indexes.for_each(|index| tail.push(normal(1, index, Bytes::new()), 100));
     }
 
-    fn held_from(tail: &Tail, from: u64) -> Option<Vec<u64>> {
-        let found = tail.range(from, u64::MAX, usize::MAX)?;
-        Some(found.iter().map(|entry| entry.log_id.index).collect())
+    fn held(tail: &Tail) -> Vec<u64> {
+        tail.entries.iter().map(|entry| entry.log_id.index).collect()
     }
 
     #[test]
@@ -114,14 +115,23 @@ mod tests {
         push(&mut tail, 5..8);
         tail.rest();
         push(&mut tail, 8..10);
-        assert_eq!(held_from(&tail, 5), Some(vec![5, 6, 7, 8, 9]));
+        assert_eq!(held(&tail), [5, 6, 7, 8, 9]);
         tail.rest();
-        assert_eq!((held_from(&tail, 7), held_from(&tail, 8)), (None, Some(vec![8, 9])));
+        assert_eq!(held(&tail), [8, 9]);
         tail.rest();
-        assert_eq!((held_from(&tail, 9), tail.entries.capacity()), (None, 0));
-        assert_eq!(
-            [399, 499, 500].map(|max| tail.newest_within(max)),
-            [Some(7), Some(6), None]
-        );
+        assert_eq!((tail.range(9, 10, usize::MAX), tail.entries.capacity()), (None, 0));
+        let begins = [399, 499, 500].map(|bytes_max| tail.newest_within(bytes_max));
+        assert_eq!(begins, [Some(7), Some(6), None]);
+    }
+
+    #[test]
+    fn entries_stay_while_somebody_reads_them() {
+        let mut tail = Tail::default();
+        push(&mut tail, 5..10);
+        for _ in 0..3 {
+            assert!(tail.range(7, 8, usize::MAX).is_some());
+            tail.rest();
+        }
+        assert_eq!(held(&tail), [7, 8, 9]);
     }
 }

@@ -176,6 +176,13 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 2000,
+            failure_persistence: None,
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
         #[test]
         fn a_message_is_read_by_hand_over_any_other(mut former in item(vec(message(), 1)), next in item(vec(message(), 1))) {
             let bytes = codec::encode(&next);
