@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::fleet::{Fleet, FleetSpec, Load};
+use super::quiet::SETTLING;
 use super::report::{Report, Who};
 use super::{note, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
@@ -74,7 +75,7 @@ fn per_connection(args: &BenchArgs, cluster: &LocalCluster, interrupt: &Interrup
         fleet.wait_connected(interrupt).map(|()| fleet)
     };
     let _warm = hold(WARM_UP_DEVICES, "warm")?;
-    interrupt.sleep(Duration::from_secs(1))?;
+    interrupt.sleep(SETTLING)?;
     let before = cluster.resident_bytes()?;
     let devices = args.idle_connections;
     let _idle = hold(devices, "idle")?;

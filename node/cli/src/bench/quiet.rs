@@ -11,8 +11,8 @@ use crate::local::{HarnessError, Interrupt, LocalCluster, Plan};
 /// Shards of a local cluster and of one in production, and the percent of a core that an idle node shall need.
 const IDLE_PERCENT_MAX: [(u16, f64); 2] = [(16, 0.7), (64, 1.0)];
 const IDLE_MIB_MAX: f64 = 50.0;
-/// Until leaders are in their places, and the allocator has given back what the start needed.
-const SETTLING: Duration = Duration::from_secs(15);
+/// Until leaders are in their places, the first scrub is over, and the allocator has given back what those needed.
+pub(super) const SETTLING: Duration = Duration::from_secs(15);
 /// The system tells CPU time in hundredths of a second, and an idle node needs few of them.
 const IDLE_TIMES: u32 = 5;
 const LONELY_PER_SECOND: f64 = 500.0;
