@@ -308,7 +308,7 @@ def groups() -> None:
 
     def talk() -> None:
         while not is_over.wait(1):
-            for site, all_t in heat.items():
+            for site, all_t in heat.copy().items():
                 for device, t in zip(of[site], all_t, strict=True):
                     send(device, json.dumps({"t": t}).encode())
 
