@@ -195,17 +195,8 @@ impl<const N: usize> Ring<N> {
 
     /// Takes out every entry that is `gone`.
     fn forget(&mut self, gone: impl Fn(&[u8]) -> bool) {
-        // With every message, and mostly none is: this loop is much the quicker one.
-        if !self.entries().any(&gone) {
-            return;
-        }
-        let mut at = 0;
-        while let Some(entry) = self.bytes.get(at..at + N) {
-            if gone(entry) {
-                self.bytes.drain(at..at + N);
-            } else {
-                at += N;
-            }
+        while let Some(place) = self.bytes.as_chunks::<N>().0.iter().position(|entry| gone(entry)) {
+            self.bytes.drain(place * N..(place + 1) * N);
         }
     }
 }
