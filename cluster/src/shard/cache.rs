@@ -35,7 +35,7 @@ pub struct Held {
     size: Size,
 }
 
-/// About how many bytes a state takes.
+/// About how many bytes a state takes. Narrow numbers, so that [`Held`] fits an allocation of 320 bytes.
 #[derive(Clone, Copy, Default)]
 struct Size {
     /// What is written whenever anything has changed.

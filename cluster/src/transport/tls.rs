@@ -363,7 +363,7 @@ impl Listener for Accepting {
     }
 }
 
-/// rustls asks for 4 KiB at a time, and frames between nodes have hundreds.
+/// rustls asks for 4 KiB at a time, and under load a frame between nodes is many times that.
 fn buffered(stream: TcpStream) -> BufReader<TcpStream> {
     const READ_BYTES: usize = 64 * 1024;
     BufReader::with_capacity(READ_BYTES, stream)

@@ -458,7 +458,7 @@ impl Drop for ConnectionGuard {
     }
 }
 
-/// What is over soon is boxed: the task keeps room for all that it ever holds, as long as the connection lasts.
+/// All but plain MQTT is boxed: the task keeps room for all that it ever holds, as long as the connection lasts.
 async fn serve(guard: ConnectionGuard, stream: std::net::TcpStream, peer: SocketAddr, below: Below) {
     let Ok(stream) = TcpStream::from_std(stream) else {
         return metrics::rejected("closed_before_connect");
