@@ -41,7 +41,7 @@ impl DropOnReconnect {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let back = peers.back.remove(&from);
         if back {
-            let (fence, filters) = (fence.clone(), Vec::new());
+            let (fence, filters) = (*fence, Vec::new());
             call.command = Command::Unsubscribe { fence, filters };
         }
         back
