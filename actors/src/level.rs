@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 /// | --- | --- |
 /// | 0 | what commit `2ebfd92` wrote and sent |
 /// | 1 | sessions that end with a goodbye, the model that a device names, message counts of devices, reserved ids, lists and counts of devices by any [expression](crate::expr), jobs and standing configurations, images of firmware, feeds, rules and alarms, one heartbeat for all groups |
+/// | 2 | what was added after commit `85a7ab0b`: each constant below with this level names one addition |
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Level(pub u16);
 
@@ -31,7 +32,7 @@ impl Level {
     /// Nodes vouch for the groups that they lead.
     pub const HEARTBEAT: Self = Self(1);
     /// The highest that this program speaks.
-    pub const SPOKEN: Self = Self::GOODBYE;
+    pub const SPOKEN: Self = Self(2);
 
     /// How a node writes its version where all others read it: level 0 wrote the bare version.
     pub fn signed(self, version: &str) -> String {
