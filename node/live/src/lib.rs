@@ -11,6 +11,7 @@ mod event;
 mod feed;
 mod filter;
 pub mod hub;
+pub mod mqtt_text;
 mod outbox;
 pub mod record;
 pub mod session;
