@@ -31,6 +31,12 @@ impl Level {
     pub const RULES: Self = Self(1);
     /// Nodes vouch for the groups that they lead.
     pub const HEARTBEAT: Self = Self(1);
+    /// Shards record the catalog version that they decide with.
+    pub const CATALOG_FENCE: Self = Self(2);
+    /// The job driver reads counts with a request of its own, by which shards notice its absence.
+    pub const JOB_DRIVER_CONTACT: Self = Self(2);
+    /// The catalog records the last evaluated window of each group rule.
+    pub const GROUP_WINDOWS: Self = Self(2);
     /// The highest that this program speaks.
     pub const SPOKEN: Self = Self(2);
 

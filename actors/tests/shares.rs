@@ -608,3 +608,41 @@ fn a_changed_configuration_waits_for_the_devices_turn() {
     assert_eq!(story.share(Command::Share(ShareAsk::Tend)), "done/proved");
     assert_eq!(story.desired(), r#"{"interval":90}"#);
 }
+
+#[test]
+fn a_configuration_that_a_stale_catalog_lacks_keeps_its_settings() {
+    let mut story = configured();
+    story.tend();
+    let configured = story.desired().to_owned();
+    story.standing.configurations.clear();
+    story.standing.is_behind = true;
+    story.stand();
+    story.tend();
+    assert_eq!(story.desired(), configured);
+}
+
+#[test]
+fn nothing_begins_on_a_stale_catalog_or_in_a_disabled_tenant_until_that_ends() {
+    for is_disabled in [false, true] {
+        let mut story = Story::new();
+        story.standing.is_behind = !is_disabled;
+        story.standing.disabled.extend(is_disabled.then_some(TenantId::DEFAULT));
+        story.job(order(desired(r#"{"interval":5}"#)));
+        story.tend();
+        assert_eq!(story.desired_changes, 0);
+        story.standing.is_behind = false;
+        story.standing.disabled.clear();
+        story.stand();
+        story.tend();
+        assert_eq!(story.desired_changes, 1);
+    }
+}
+
+#[test]
+fn configurations_of_a_disabled_tenant_change_no_twin() {
+    let mut story = configured();
+    story.standing.disabled.insert(TenantId::DEFAULT);
+    story.stand();
+    story.tend();
+    assert_eq!(story.desired_changes, 0);
+}

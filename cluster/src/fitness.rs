@@ -35,6 +35,8 @@ pub enum Reason {
     Starting,
     Isolated,
     Leaderless,
+    CatalogBehind,
+    CatalogUnconfirmed,
     DiskFull,
     DiskLow,
     Files,
@@ -56,7 +58,7 @@ struct Row {
 }
 
 impl Reason {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
@@ -64,6 +66,8 @@ impl Reason {
         Self::Starting,
         Self::Isolated,
         Self::Leaderless,
+        Self::CatalogBehind,
+        Self::CatalogUnconfirmed,
         Self::DiskFull,
         Self::DiskLow,
         Self::Files,
@@ -84,6 +88,13 @@ impl Reason {
             Self::Starting => ("starting", "the node has just started and catches up", true, No),
             Self::Isolated => ("isolated", "the node does not hear most of the others", false, No),
             Self::Leaderless => ("leaderless", "the node reaches no leader of any shard", true, No),
+            Self::CatalogBehind => ("catalog_behind", "the node's catalog is behind", false, No),
+            Self::CatalogUnconfirmed => (
+                "catalog_unconfirmed",
+                "the node reaches no leader of the catalog",
+                true,
+                Elsewhere,
+            ),
             Self::DiskFull => ("disk_full", "the disk of the node is full", false, No),
             Self::DiskLow => ("disk_low", "the disk of the node is nearly full", false, Elsewhere),
             Self::Files => ("files", "the node may not open enough files", false, Elsewhere),

@@ -37,6 +37,7 @@ use crate::fatal::Fatal;
 use crate::faults::Faults;
 use crate::figures::Figures;
 use crate::fitness::{Fitness, Reason, Unfit};
+use crate::freshness::Freshness;
 use crate::images::ImageStore;
 use crate::node::start::{start, Running};
 use crate::quota::{Counted, Ledger};
@@ -543,25 +544,32 @@ impl Cluster {
         self.running.peers.unready()
     }
 
-    /// Whether every shard is known to have a leader, and this node has caught up.
+    /// Whether every shard is known to have a leader, and this node's catalog lets it serve devices.
     pub fn ready(&self) -> bool {
-        self.running.router.all_led() && self.caught_up()
+        self.running.router.all_led() && self.freshness().serves_devices()
     }
 
-    /// Whether this node knows all that the cluster decided before it started, such as which tokens
-    /// count no more. Without a majority it goes by what it has after ten seconds.
+    /// Whether this node has every catalog change older than [`crate::freshness::LEASE`], such as a revocation.
     pub fn caught_up(&self) -> bool {
-        *self.running.caught_up.borrow()
+        self.freshness().is_current()
+    }
+
+    /// How current this node's catalog is.
+    pub fn freshness(&self) -> &Freshness {
+        &self.running.service.freshness
     }
 
     /// Waits until [`Self::ready`], at most `deadline`; says whether it is.
     pub async fn wait_ready(&self, deadline: Duration) -> bool {
         let mut changes = self.leadership_changes();
-        let mut caught_up = self.running.caught_up.clone();
+        let mut catalog = self.freshness().state_changes();
         let wait = async {
-            let _ = caught_up.wait_for(|caught_up| *caught_up).await;
             while !self.ready() {
-                if changes.changed().await.is_err() {
+                let changed = tokio::select! {
+                    changed = changes.changed() => changed,
+                    changed = catalog.changed() => changed,
+                };
+                if changed.is_err() {
                     return;
                 }
             }
@@ -579,7 +587,7 @@ impl Cluster {
     /// A learner takes a dead one for the leader until it hears of the next.
     pub fn hears_catalog(&self) -> bool {
         let leader = self.leader(ShardId::CATALOG);
-        leader.is_some_and(|leader| self.running.peers.is_connected(leader))
+        leader.is_some_and(|leader| self.running.peers.is_connected(leader)) && !self.freshness().is_overdue()
     }
 
     /// Changes whenever the leader of any shard is known to have changed.

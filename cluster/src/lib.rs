@@ -17,6 +17,7 @@ pub mod faults;
 mod feed;
 pub mod figures;
 pub mod fitness;
+pub mod freshness;
 pub mod grid;
 mod handle;
 pub mod images;

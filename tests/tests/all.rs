@@ -44,6 +44,7 @@ mod fault_pause;
 mod fault_power;
 mod fault_readers;
 mod fault_rest;
+mod fault_stale_catalog;
 mod fault_unfit;
 mod fault_vanish;
 mod lasting_names;

@@ -1,11 +1,12 @@
 //! All rules of all tenants, as the node that decides knows them. Handed to decisions, never to `apply`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use super::{Rule, Table, Track, Tracks};
 use crate::expr::Members;
 use crate::id::TenantId;
+use crate::time::Timestamp;
 
 /// Tables by name: what a row is looked up by, and its columns.
 pub type Tables = BTreeMap<String, Arc<Table>>;
@@ -16,8 +17,10 @@ pub struct Book {
     pub version: u64,
     /// The version of all definitions that it was read from.
     pub defined: u64,
-    /// The node has only just started, and may not know the newest rules yet.
+    /// The node's catalog is not confirmed, so it may lack the newest rules.
     pub is_behind: bool,
+    /// Disabled tenants. Their rules are not evaluated, and their alarms stay as they are.
+    pub disabled: BTreeSet<TenantId>,
     tenants: BTreeMap<TenantId, Arc<Rules>>,
 }
 
@@ -27,6 +30,8 @@ pub struct Rules {
     pub version: u64,
     pub all: Vec<Arc<Rule>>,
     pub tables: Tables,
+    /// When the tenant was last changed, and so perhaps enabled again.
+    pub tenant_changed: Timestamp,
     /// What of a twin they look at.
     pub(super) members: Members,
     /// Members of a message's body that they look at; `None`: all of it.
@@ -56,6 +61,7 @@ impl Book {
             version,
             defined: 0,
             is_behind: false,
+            disabled: BTreeSet::new(),
             tenants: tenants.collect(),
         }
     }
@@ -72,6 +78,17 @@ impl Book {
 
     pub fn tenants(&self) -> impl Iterator<Item = (TenantId, &Arc<Rules>)> {
         self.tenants.iter().map(|(tenant, rules)| (*tenant, rules))
+    }
+
+    /// Sets [`Rules::tenant_changed`] in a book that is not shared yet.
+    pub fn set_tenant_changed(&mut self, tenant: TenantId, at: Timestamp) {
+        if let Some(rules) = self.tenants.get_mut(&tenant).and_then(Arc::get_mut) {
+            rules.tenant_changed = at;
+        }
+    }
+
+    pub fn enabled_tenants(&self) -> impl Iterator<Item = (TenantId, &Arc<Rules>)> {
+        self.tenants().filter(|(tenant, _)| !self.disabled.contains(tenant))
     }
 }
 
@@ -97,6 +114,7 @@ impl Rules {
         let body = Rule::body_members(&names);
         Self {
             version,
+            tenant_changed: Timestamp(0),
             members: Members::of(None, &names),
             all,
             tables,

@@ -93,6 +93,12 @@ impl GroupWindow {
         }
     }
 
+    /// The one after the window that ends at `end`.
+    pub fn after(rule: &Rule, end: Timestamp) -> Self {
+        let (_, hop_ms, pause_ms) = rule.group_times();
+        Self::latest(rule, end.plus_millis(hop_ms + pause_ms))
+    }
+
     /// A device's group, and what it adds there, in the order of what the rule gathers; nothing: it was not heard.
     pub fn part<'a>(&self, tracks: &'a Tracks) -> Option<(&'a str, Vec<Option<Sums>>)> {
         let track = tracks.of(&self.rule)?;

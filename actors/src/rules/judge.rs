@@ -18,6 +18,9 @@ use crate::expr::Expr;
 use crate::id::DeviceKey;
 use crate::time::{Steps, Timestamp};
 
+/// The longest time that devices get to reconnect after their tenant was enabled.
+const RECONNECT_GRACE_MS: u64 = 300_000;
+
 /// What follows from `happened`, which `state` has taken in; it takes in what follows as well. `is_asked`: look at
 /// everything, though nothing has happened.
 pub fn follow(
@@ -218,6 +221,14 @@ impl<'a> Judge<'a> {
         }
     }
 
+    /// When the device will count as silent; `None`: it does. The devices of a tenant that was disabled get time to
+    /// reconnect.
+    fn silent_from(&self, heard_at: Timestamp, silent_ms: u64) -> Option<Timestamp> {
+        let grace = self.left(self.rules.tenant_changed, silent_ms.min(RECONNECT_GRACE_MS));
+        self.left(heard_at, silent_ms)
+            .max(grace.filter(|_| self.rules.tenant_changed > heard_at))
+    }
+
     fn time_passes(&mut self) {
         let (rules, now) = (self.rules, self.now);
         let tracks = self.state.rules.as_deref();
@@ -259,7 +270,7 @@ impl<'a> Judge<'a> {
         let silent_ms = rule.silent_ms.filter(|_| !is_group(&self.key.device));
         if let Some((head, silent_ms)) = self.track(&rule.name).map(|track| track.head).zip(silent_ms) {
             let heard_at = self.heard_at(rule, &head);
-            let is_silent = self.left(heard_at, silent_ms).is_none();
+            let is_silent = self.silent_from(heard_at, silent_ms).is_none();
             if is_silent && rule.per.is_some() {
                 let until = head.until.or(Some(self.now));
                 self.move_to(rule, Head { until, ..head }, None);
@@ -517,7 +528,7 @@ impl<'a> Judge<'a> {
             None => alarm.is_none(),
         };
         let silence = rule.silent_ms.filter(|_| is_awaited);
-        let silence = silence.map(|silent_ms| after(self.heard_at(rule, head), silent_ms));
+        let silence = silence.map(|silent_ms| self.silent_from(self.heard_at(rule, head), silent_ms).unwrap_or(now));
         let snoozed = alarm.and_then(|alarm| alarm.snoozed_until);
         let wanted = [held, window, silence, snoozed].into_iter().flatten().min()?;
         // To look too early does no harm, and each message would move it otherwise.

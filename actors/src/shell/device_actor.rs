@@ -180,6 +180,10 @@ impl DeviceActor {
         if policy.rules.may_lack(self.slot.key.tenant, self.head.rules.as_deref()) {
             return;
         }
+        // A deleted device leaves no alarms behind, also in a disabled tenant.
+        if policy.rules.disabled.contains(&self.slot.key.tenant) && self.head.registration.is_some() {
+            return;
+        }
         let known = known.map_or_else(|| Watched::none(), Arc::as_ref);
         let happened = (&events[..], is_asked);
         #[cfg(feature = "planted")]

@@ -88,6 +88,24 @@ fn the_average_of_a_site_raises_one_alarm_and_nothing_does_not_clear_it() {
 }
 
 #[test]
+fn the_first_message_after_an_outage_keeps_the_window_that_was_not_evaluated() {
+    let rule = json!({ "per": "tags.site", "window": { "tumbling": "1m" }, "raise": "avg(body.t) > 50" });
+    let mut fleet = Fleet::of(&rule);
+    fleet.all[0].heat(90.0);
+    fleet.wait(MIN + 2 * SEC);
+    let missed = GroupWindow::latest(&fleet.north.rules.all[0], fleet.north.now);
+    fleet.wait(10 * MIN);
+    fleet.all[0].heat(10.0);
+    let (_, sums) = missed.part(fleet.all[0].state.rules.as_deref().unwrap()).unwrap();
+    assert_eq!(sums[0].map(|sums| sums.avg), Some(90.0));
+    for _ in 0..5 {
+        fleet.wait(MIN);
+        fleet.all[0].heat(10.0);
+    }
+    assert_eq!(fleet.all[0].state.rules.as_deref().unwrap().all[0].panes.len(), 3);
+}
+
+#[test]
 fn a_share_of_a_site_is_silent() {
     let mut fleet = Fleet::of(&json!({ "per": "tags.site", "silent": "10m", "raise": "share(silent) >= 0.5" }));
     for _ in 0..12 {

@@ -101,6 +101,7 @@ fn standing() -> Standing {
         version: 1,
         orders: orders.collect(),
         configurations: [(TenantId::DEFAULT, vec![configuration])].into(),
+        ..Standing::default()
     }
 }
 

@@ -256,6 +256,7 @@ impl GroupReplay {
         let (shared, at) = (self.shared.clone(), self.at);
         // It would write the rows that it remembers over the new ones.
         drop(self.machine);
+        crate::shard::fence::clear(&shared)?;
         let devices = match shared.shard == ShardId::CATALOG {
             true => 0,
             false => renewal::renumber(&shared, erased_ever, now)?,

@@ -121,6 +121,8 @@ pub enum CatalogCommand {
     Images(ImageChange),
     /// Of a sixth, from [`Level::FEEDS`] on.
     Definitions(Box<DefinitionChange>),
+    /// Replaces the progress of group rules. From [`Level::GROUP_WINDOWS`] on.
+    GroupWindows(super::group_windows::GroupWindows),
 }
 
 impl Catalog {
@@ -217,6 +219,7 @@ impl Catalog {
             CatalogCommand::Access(_)
             | CatalogCommand::Tenants(_)
             | CatalogCommand::UseRoot(_)
+            | CatalogCommand::GroupWindows(_)
             | CatalogCommand::Audited { .. }
             | CatalogCommand::Noted { .. }
             | CatalogCommand::Jobs(_)

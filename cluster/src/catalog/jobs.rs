@@ -301,6 +301,7 @@ impl Jobs {
             version: self.version,
             orders: orders.collect(),
             configurations,
+            ..Standing::default()
         }
     }
 }

@@ -10,6 +10,7 @@ mod audited;
 pub mod change;
 pub mod definitions;
 pub mod enrollment;
+pub mod group_windows;
 pub mod images;
 pub mod job_rows;
 pub mod jobs;
@@ -345,6 +346,10 @@ impl CatalogApply {
                     rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&self.level));
                 }
                 is_spoken
+            }
+            CatalogCommand::GroupWindows(windows) => {
+                rows.put(rows.space.extra(group_windows::ROW), codec::encode(&windows));
+                true
             }
             CatalogCommand::Jobs(change) => self.change_jobs(&change, rows),
             CatalogCommand::Definitions(change) => match self.definitions.apply(*change) {

@@ -4,18 +4,24 @@
 use std::time::Duration;
 
 use actors::device::jobs::EVERYBODY;
+use actors::device::Why;
 use actors::id::ShardId;
+use actors::level::Level;
 use actors::ports::CallError;
 use actors::shell::supervisor::TaskError;
 use actors::time::Timestamp;
 
 use super::progress::{self, Step};
-use crate::catalog::jobs::JobKey;
+use super::Live;
+use crate::catalog::jobs::{JobKey, Stage, Tally};
 use crate::catalog::{write_catalog, CatalogCommand, Job, JobChange};
+use crate::requests::jobs::{TallyForDriver, TallyJobs};
 use crate::Cluster;
 
 const TICK: Duration = Duration::from_millis(500);
 const DEADLINE: Duration = Duration::from_secs(5);
+/// While a shard is slow or unavailable, thresholds are evaluated on the shards that answer within this time.
+const PARTIAL_DEADLINE: Duration = Duration::from_secs(1);
 /// A wave with more new devices than this opens by their share of all places, which is as exact.
 const EXACT_MAX: u64 = 900;
 
@@ -23,18 +29,69 @@ pub async fn run(cluster: Cluster) -> Result<(), TaskError> {
     loop {
         crate::grid::sleep(TICK).await;
         if cluster.leader(ShardId::CATALOG) == Some(cluster.gateway().node) {
-            if let Err(error) = round(&cluster).await {
-                tracing::debug!(%error, "jobs are looked at again later");
+            // The checks run only while a round is slow.
+            let done = tokio::select! {
+                done = round(&cluster) => done,
+                never = keep_checking_thresholds(&cluster) => match never {},
+            };
+            if let Err(error) = done {
+                tracing::debug!(%error, "not every shard reported its job counts; no wave opens");
+                check_thresholds(&cluster).await;
             }
         }
     }
 }
 
+async fn keep_checking_thresholds(cluster: &Cluster) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(TICK).await;
+        check_thresholds(cluster).await;
+    }
+}
+
+/// Stops the jobs that exceed their failure threshold on the shards that answer.
+async fn check_thresholds(cluster: &Cluster) {
+    let live = super::active(cluster, &cluster.jobs());
+    let (tallies, _) = count(cluster, &live, PARTIAL_DEADLINE).await;
+    for ((at, job), tally) in live.into_iter().zip(tallies) {
+        if !matches!(job.stage, Stage::Stopping(_)) && progress::exceeds_threshold(&job, &tally) {
+            let (to, now) = (Stage::Stopping(Why::ByThreshold), cluster.clock().now());
+            write(cluster, at, JobChange::Steer { at, to, now }, now).await;
+        }
+    }
+}
+
+/// The counts of each job over the shards that answer, and the error of a shard that does not.
+async fn count(cluster: &Cluster, live: &Live, deadline: Duration) -> (Vec<Tally>, Option<CallError>) {
+    let (mut all, mut failed) = (vec![Tally::default(); live.len()], None);
+    if live.is_empty() {
+        return (all, failed);
+    }
+    let running = &cluster.running;
+    let requests = (0..cluster.shard_count()).map(ShardId).map(|shard| async move {
+        let jobs = live.iter().map(|(at, job)| (*at, job.opened)).collect();
+        let request = TallyJobs { shard, jobs };
+        match running.router.level.get() >= Level::JOB_DRIVER_CONTACT {
+            true => running.asking.leader(shard, TallyForDriver(request), deadline).await,
+            false => running.asking.leader(shard, request, deadline).await,
+        }
+    });
+    for answer in futures::future::join_all(requests).await {
+        match answer {
+            Ok(counts) => all.iter_mut().zip(&counts).for_each(|(all, one)| all.add(one)),
+            Err(error) => failed = Some(error),
+        }
+    }
+    (all, failed)
+}
+
+/// Opening a wave and ending a job need the counts of all shards.
 async fn round(cluster: &Cluster) -> Result<(), CallError> {
-    let jobs = cluster.jobs();
-    let live: Vec<_> = jobs.live().map(|(at, job)| (at, job.clone())).collect();
-    let asked = live.iter().map(|(at, job)| (*at, job.opened)).collect();
-    let tallies = cluster.tallies(asked, DEADLINE).await?;
+    let live = super::active(cluster, &cluster.jobs());
+    let (tallies, failed) = count(cluster, &live, DEADLINE).await;
+    if let Some(error) = failed {
+        return Err(error);
+    }
     let now = cluster.clock().now();
     for ((at, job), tally) in live.into_iter().zip(tallies) {
         let change = match progress::next(&job, &tally, (cluster.shard_count(), now)) {
@@ -56,7 +113,7 @@ async fn opens(
     cluster: &Cluster,
     (at, job): (JobKey, &Job),
     (reach, all): (u64, u64),
-    tally: &crate::catalog::jobs::Tally,
+    tally: &Tally,
 ) -> Result<u64, CallError> {
     if reach >= all {
         return Ok(EVERYBODY);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actors::device::jobs::{place_of, Returned, Work};
 use actors::device::{Answer, Command, JobId, Refusal, ShareAsk};
-use actors::id::{DeviceId, DeviceKey, ShardId};
+use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::ports::{CallError, CallResult, ReplyTo};
 use actors::shell::supervisor::TaskError;
 use actors::time::Timestamp;
@@ -16,10 +16,12 @@ use futures::{stream, StreamExt as _};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::Live;
 use crate::api::{DeviceQuery, MethodError};
 use crate::catalog::jobs::{JobKey, Stage};
 use crate::catalog::plan::{condition, Target};
 use crate::catalog::{job_rows, CatalogCommand, Job, JobChange, Jobs};
+use crate::freshness::CatalogVersion;
 use crate::requests::barrier;
 use crate::requests::catalog::ChangeCatalog;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
@@ -43,8 +45,6 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const RETURN_DEADLINE: Duration = Duration::from_secs(30);
 /// Bytes of a method's answer that are kept.
 const BODY_BYTES_MAX: usize = 150;
-
-type Live = Vec<(JobKey, Arc<Job>)>;
 
 /// What is worth remembering of a job in a shard; lost with the process.
 #[derive(Default)]
@@ -82,16 +82,17 @@ impl Foreman {
     pub async fn run(self) -> Result<(), TaskError> {
         let mut watched = self.cluster.running.jobs.clone();
         let mut cleared = None;
-        let mut stood = None;
         loop {
             let jobs = watched.borrow_and_update().clone();
             if cleared.is_none_or(|cleared: Instant| cleared.elapsed() > CLEARING) {
                 self.clear(&jobs).await;
                 cleared = Some(Instant::now());
             }
-            if stood.replace(jobs.version) != Some(jobs.version) {
-                self.cluster.policy().stand(Arc::new(jobs.standing()));
-            }
+            let version = CatalogVersion {
+                jobs: jobs.version,
+                ..CatalogVersion::default()
+            };
+            self.cluster.freshness().wait_installed(version).await;
             let busy = self.round(&jobs).await;
             tokio::select! {
                 changed = watched.changed() => changed?,
@@ -121,10 +122,10 @@ impl Foreman {
     }
 
     async fn round(&self, jobs: &Jobs) -> bool {
-        let live: Live = jobs.live().map(|(at, job)| (at, job.clone())).collect();
+        let live = super::active(&self.cluster, jobs);
         let is_live = |at: &JobKey| live.iter().any(|(known, _)| known == at);
         self.paces().retain(|(_, at), _| is_live(at));
-        if live.is_empty() {
+        if live.is_empty() || self.cluster.policy().get().standing.is_behind {
             return false;
         }
         let handles = self.cluster.running.router.handles();
@@ -147,16 +148,23 @@ impl Foreman {
             busy |= self.address(&handle, *at, job).await?;
         }
         let now = self.cluster.clock().now();
+        // Without the driver no threshold is evaluated, so only jobs that are stopping go on.
+        let has_driver = self.cluster.running.service.driver_contacts.is_recent(shard);
         let wanted: Vec<_> = live
             .iter()
+            .filter(|(_, job)| has_driver || matches!(job.stage, Stage::Stopping(_)))
             .map(|(at, job)| (*at, job.clone(), self.room(shard, *at, job)))
             .collect();
+        if wanted.is_empty() {
+            return Ok(busy);
+        }
         let group = handle.group.clone();
+        let disabled = self.cluster.policy().get().standing.disabled.clone();
         let found = self
             .cluster
             .running
             .service
-            .scan(move || look(&group.shared, &wanted, now))
+            .scan(move || look(&group.shared, &wanted, &disabled, now))
             .await?;
         let more = found.more;
         let told = found.devices.into_iter().map(|key| self.wake(&handle, key, live));
@@ -369,13 +377,17 @@ async fn ask_device(handle: &ShardHandle, key: DeviceKey, ask: ShareAsk) -> Call
 fn look(
     shared: &crate::raft::machine::GroupShared,
     jobs: &[(JobKey, Arc<Job>, usize)],
+    disabled: &BTreeSet<TenantId>,
     now: Timestamp,
 ) -> io::Result<Found> {
     let (space, view) = shared.pinned()?;
     let mut found = Found::default();
     let KeyRange { from, to } = space.due_until(DueKind::Shares, now);
     view.scan(&from, &to, &mut |key, _| {
-        found.devices.extend(keys::parse_due(key).map(|due| due.device));
+        let device = keys::parse_due(key).map(|due| due.device);
+        found
+            .devices
+            .extend(device.filter(|device| !disabled.contains(&device.tenant)));
         found.devices.len() < DEVICES_MAX
     })?;
     for ((tenant, id), job, room) in jobs {

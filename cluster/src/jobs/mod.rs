@@ -7,14 +7,19 @@ mod foreman;
 pub mod progress;
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actors::shell::supervisor::TaskError;
 
+use crate::catalog::jobs::{JobKey, Stage};
+use crate::catalog::{Job, Jobs};
 use crate::Cluster;
 
 /// Before a part that failed begins again.
 const PAUSE: Duration = Duration::from_secs(1);
+
+type Live = Vec<(JobKey, Arc<Job>)>;
 
 /// Works until the node stops. Runs on a `LocalSet`.
 pub async fn run(cluster: Cluster) {
@@ -26,6 +31,15 @@ pub async fn run(cluster: Cluster) {
         () = foreman => {}
         () = driver => {}
     }
+}
+
+/// The jobs to work on. Those of a disabled tenant wait until it is enabled, unless they are being stopped.
+fn active(cluster: &Cluster, jobs: &Jobs) -> Live {
+    let tenants = cluster.running.tenants.borrow().clone();
+    jobs.live()
+        .filter(|(at, job)| tenants.is_enabled(at.0) || matches!(job.stage, Stage::Stopping(_)))
+        .map(|(at, job)| (at, job.clone()))
+        .collect()
 }
 
 /// A part that panicked is told and begins again, with nothing lost.

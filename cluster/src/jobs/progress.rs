@@ -45,6 +45,20 @@ fn is_proven(job: &Job, tally: &Tally) -> bool {
     tally.queued == 0 && tally.counts.of(ShareState::Done) >= part(opened(tally), job.plan.next.done)
 }
 
+/// Whether more of the counted devices have failed than the job allows. The counts may be those of some shards only.
+pub fn exceeds_threshold(job: &Job, tally: &Tally) -> bool {
+    let Some(stop) = &job.plan.stop else { return false };
+    let bad = tally.counts.of(ShareState::Failed);
+    let begun = [
+        ShareState::Sent,
+        ShareState::Working,
+        ShareState::Done,
+        ShareState::Failed,
+    ];
+    let begun: u64 = begun.into_iter().map(|state| tally.counts.of(state)).sum();
+    bad >= stop.at_least.max(1) && u128::from(bad) * u128::from(WHOLE) > u128::from(begun) * u128::from(stop.bad)
+}
+
 pub fn next(job: &Job, tally: &Tally, (shards, now): (u16, Timestamp)) -> Step {
     let counts = &tally.counts;
     if let Stage::Stopping(why) = job.stage {
@@ -61,19 +75,8 @@ pub fn next(job: &Job, tally: &Tally, (shards, now): (u16, Timestamp)) -> Step {
     if counts.open() == 0 {
         return Step::Turn(Stage::Ended);
     }
-    if let Some(stop) = &job.plan.stop {
-        let bad = counts.of(ShareState::Failed);
-        let begun = [
-            ShareState::Sent,
-            ShareState::Working,
-            ShareState::Done,
-            ShareState::Failed,
-        ];
-        let begun: u64 = begun.into_iter().map(|state| counts.of(state)).sum();
-        if bad >= stop.at_least.max(1) && u128::from(bad) * u128::from(WHOLE) > u128::from(begun) * u128::from(stop.bad)
-        {
-            return Step::Turn(Stage::Stopping(Why::ByThreshold));
-        }
+    if exceeds_threshold(job, tally) {
+        return Step::Turn(Stage::Stopping(Why::ByThreshold));
     }
     let is_early = job.plan.start.is_some_and(|start| now < start);
     if job.stage == Stage::Paused || is_last(job) || is_early {

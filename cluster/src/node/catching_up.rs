@@ -1,36 +1,133 @@
-//! Catches up with the catalog at the start of a node.
+//! Keeps this node's catalog lease, and reports a catalog that is not current as a fitness reason (`docs/adr/0070`).
 //!
-//! A node begins with the catalog that it wrote down last, in which a token may still count that was
-//! revoked since. So it asks the catalog's leader how far things are, and applies up to there.
+//! The node asks the catalog's leader for a read index once a second and applies up to it. While that fails, it asks
+//! its peers, to tell a broken link from a catalog without a leader.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use actors::id::ShardId;
+use actors::id::{NodeId, ShardId};
+use actors::shell::supervisor::{StopSignal, TaskError};
+use tokio::time::Instant;
 
-use crate::requests::catalog::HowFar;
+use super::peers::Peers;
+use super::policy_installer::PolicyInstaller;
+use crate::fitness::Reason;
+use crate::freshness::{CatalogState, Freshness, LEASE};
+use crate::grid;
+use crate::requests::catalog::{HowFar, ReportFreshness};
 use crate::requests::Asking;
-use crate::requests::Service;
 
-/// After this long a node goes by what it has, like one that was cut off while it ran: without a
-/// majority nobody could look into a broken cluster otherwise.
-const PATIENCE: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
+/// Least time between two renewals, however many requests with unknown tokens ask for one.
+const RENEW_PAUSE: Duration = Duration::from_millis(50);
+/// Time between two updates of the state, and between two queries of the peers.
+const TICK: Duration = Duration::from_millis(200);
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a peer must be ahead before this node counts as behind: after an election, nodes renew one after another.
+const PEER_AHEAD_MIN: Duration = Duration::from_secs(2);
 
-/// Returns once the catalog here has all that was committed before the call, or after [`PATIENCE`].
-pub async fn catch_up(service: Arc<Service>, asking: Arc<Asking>) {
-    let caught_up = tokio::time::timeout(PATIENCE, up_to_date(&service, &asking)).await;
-    if caught_up.is_err() {
-        tracing::warn!("the catalog has no leader that answers: a token that was revoked lately may still count here");
-    }
+pub struct CatalogMonitor {
+    pub peers: Arc<Peers>,
+    pub asking: Arc<Asking>,
+    pub installer: Arc<PolicyInstaller>,
+    /// A peer that is confirmed or has a newer catalog, and since when there is one.
+    pub ahead: Mutex<Option<(NodeId, Instant)>>,
 }
 
-async fn up_to_date(service: &Service, asking: &Asking) {
-    loop {
-        let told = asking.leader(ShardId::CATALOG, HowFar, PATIENCE).await;
-        if let (Ok(index), Some(catalog)) = (told, service.catalog.get()) {
-            return catalog.applied_beyond(index.saturating_sub(1)).await;
+impl CatalogMonitor {
+    /// # Errors
+    /// Never; the signature is that of a supervised task.
+    pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
+        tokio::select! {
+            () = stop.stopped() => {}
+            () = self.keep_lease() => {}
+            () = self.watch_peers() => {}
+            () = self.watch_lease() => {}
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    fn freshness(&self) -> &Freshness {
+        &self.peers.service.freshness
+    }
+
+    async fn keep_lease(&self) {
+        loop {
+            let requested = Instant::now();
+            if tokio::time::timeout(LEASE, self.catch_up()).await == Ok(true) {
+                self.freshness().confirm(requested);
+                self.set_ahead(None);
+                self.update();
+                tokio::select! {
+                    () = grid::sleep(RENEW_EVERY) => {}
+                    () = self.freshness().renewal_requested() => {}
+                }
+            }
+            let pause = match self.peers.service.quarantine {
+                Some(_) => LEASE,
+                None => RENEW_PAUSE,
+            };
+            tokio::time::sleep_until(requested + pause).await;
+        }
+    }
+
+    /// Whether every change committed before the call is in effect here.
+    async fn catch_up(&self) -> bool {
+        let Some(catalog) = self.peers.service.catalog.get() else {
+            return false;
+        };
+        let Ok(index) = self.asking.leader(ShardId::CATALOG, HowFar, RENEW_TIMEOUT).await else {
+            return false;
+        };
+        catalog.applied_beyond(index.saturating_sub(1)).await;
+        self.freshness().wait_installed(self.installer.applied()).await;
+        true
+    }
+
+    async fn watch_peers(&self) {
+        loop {
+            grid::sleep(TICK).await;
+            if !self.freshness().is_overdue() || self.peers.service.quarantine.is_some() {
+                continue;
+            }
+            let queries = self.peers.connected().into_iter().map(|peer| async move {
+                let report = self.asking.node(peer, ReportFreshness, PEER_TIMEOUT).await.ok()?;
+                (report.is_confirmed || !self.installer.applied().covers(report.version)).then_some(peer)
+            });
+            let ahead = futures::future::join_all(queries).await.into_iter().flatten().next();
+            self.set_ahead(ahead.filter(|_| self.freshness().is_overdue()));
+        }
+    }
+
+    fn set_ahead(&self, peer: Option<NodeId>) {
+        let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = ahead.map_or_else(Instant::now, |(_, since)| since);
+        *ahead = peer.map(|peer| (peer, since));
+    }
+
+    async fn watch_lease(&self) {
+        loop {
+            grid::sleep(TICK).await;
+            self.update();
+        }
+    }
+
+    fn update(&self) {
+        let ahead = *self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let ahead = ahead.filter(|(_, since)| since.elapsed() >= PEER_AHEAD_MIN);
+        let state = self.freshness().update(ahead.is_some());
+        let fitness = &self.peers.fitness;
+        if self.peers.service.quarantine.is_some() || fitness.has(Reason::Stopping) {
+            return;
+        }
+        let behind = (state == CatalogState::Behind).then(|| match ahead {
+            Some((peer, _)) => format!("node {peer} is more current; check the link to the catalog's leader"),
+            None => "a shard has used a newer catalog; the catalog needs a leader".to_owned(),
+        });
+        fitness.note(Reason::CatalogBehind, behind);
+        let unconfirmed = (state == CatalogState::Unconfirmed).then(|| "API tokens get 503 and jobs wait".to_owned());
+        fitness.note(Reason::CatalogUnconfirmed, unconfirmed);
     }
 }

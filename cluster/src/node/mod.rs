@@ -19,6 +19,7 @@ pub mod levels;
 pub mod peers;
 #[cfg(feature = "planted")]
 mod planted;
+mod policy_installer;
 pub mod rebalancer;
 pub mod rebuild;
 mod replica_removal;

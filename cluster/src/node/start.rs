@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use tokio::sync::watch;
 
-use super::catching_up::catch_up;
+use super::catching_up::CatalogMonitor;
 use super::disk::{self, Opening, Stores};
 use super::feed_keeper::FeedKeeper;
 use super::fit::FitnessMonitor;
@@ -24,6 +24,7 @@ use super::leader_announcer::LeaderAnnouncer;
 use super::leader_balancer::LeaderBalancer;
 use super::levels::Levels;
 use super::peers::{PeerHandler, Peers};
+use super::policy_installer::PolicyInstaller;
 use super::rebalancer::Rebalancer;
 use super::replicas::{run_on, Replicas};
 use super::scrub::Scrub;
@@ -40,6 +41,7 @@ use crate::fatal::{Fatal, OnFatal};
 use crate::faults::{DrillClock, Faults};
 use crate::figures::LastHour;
 use crate::fitness::Reason;
+use crate::freshness::CatalogState;
 use crate::images::ImageStore;
 use crate::quota::{AskUse, Ledger, Meters};
 use crate::raft::vouches::Timing;
@@ -101,8 +103,6 @@ pub struct Running {
     pub jobs: watch::Receiver<Arc<Jobs>>,
     pub definitions: watch::Receiver<Arc<Definitions>>,
     pub quotas: Arc<Ledger>,
-    /// Whether the catalog here has all that was decided before the start.
-    pub caught_up: watch::Receiver<bool>,
     pub transport: Transport,
     pub faults: Arc<Faults>,
     pub log: Arc<dyn LogStore>,
@@ -179,6 +179,8 @@ pub async fn start(
     let service = Arc::new(Service {
         router: router.clone(),
         catalog: Arc::default(),
+        freshness: Arc::default(),
+        driver_contacts: Default::default(),
         admin: OnceLock::new(),
         rebuilds: Arc::default(),
         quarantine: opened.quarantine,
@@ -270,9 +272,22 @@ pub async fn start(
         );
         return Err(StartError::Identity(reason));
     }
+    let installer = Arc::new(PolicyInstaller {
+        tenants: tenants.clone(),
+        jobs: jobs.clone(),
+        definitions: definitions.clone(),
+        freshness: service.freshness.clone(),
+        policy: config.policy.clone(),
+        library: Mutex::default(),
+    });
     // Before any device decides anything.
-    config.policy.stand(Arc::new(jobs.borrow().standing()));
-    config.policy.watch(Arc::new(crate::rules::book(&definitions.borrow())));
+    installer.install();
+    let catalog_monitor = Arc::new(CatalogMonitor {
+        peers: peers.clone(),
+        asking: asking.clone(),
+        installer: installer.clone(),
+        ahead: Mutex::default(),
+    });
     let connected = peers.clone();
     let admin = Admin {
         catalog: catalog.clone(),
@@ -368,6 +383,8 @@ pub async fn start(
         kept!("leader_announcer", leader_announcer),
         kept!("quotas", quotas),
         kept!("levels", levels),
+        kept!("policy_installer", installer),
+        kept!("catalog_monitor", catalog_monitor),
         kept!("feeds", feed_keeper),
     ]);
     if !quarantined {
@@ -405,16 +422,14 @@ pub async fn start(
         .await
         .map_err(|e| StartError::Other(e.to_string()))?
         .map_err(StartError::Other)?;
-    let (now_caught_up, caught_up) = watch::channel(false);
-    let away = catch_up(service.clone(), asking.clone());
+    let mut catalog_state = service.freshness.state_changes();
     let starting = peers.clone();
     match &service.quarantine {
         Some(reason) => starting.fitness.note(Reason::Quarantined, Some(reason.clone())),
         None => starting.fitness.note(Reason::Starting, Some(String::new())),
     }
     arbiter_handles[0].spawn(async move {
-        away.await;
-        let _ = now_caught_up.send(true);
+        let _ = catalog_state.wait_for(|state| *state != CatalogState::Starting).await;
         let all_led = starting.router.wait_all_led();
         if tokio::time::timeout(ELECTIONS_MAX, all_led).await.is_err() {
             tracing::warn!("not every shard has a leader");
@@ -442,7 +457,6 @@ pub async fn start(
         jobs,
         definitions,
         quotas,
-        caught_up,
         transport,
         faults,
         log: disk.log,
@@ -571,6 +585,7 @@ fn shard_env(
         }),
         scheduler: peers.proposals.clone(),
         level: peers.router.level.clone(),
+        freshness: peers.service.freshness.clone(),
         disk: disk.clone(),
         memory_pressure: Arc::default(),
         memory_full: Arc::default(),

@@ -13,6 +13,7 @@ use super::{Request, Service};
 use crate::admin::{AdminAsk, AdminDone, Denied};
 use crate::audit::{self, AuditAsk, AuditTold, Note};
 use crate::catalog::CatalogCommand;
+use crate::freshness::FreshnessReport;
 
 /// A change of the catalog that nobody need be told of.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -167,5 +168,18 @@ impl Request for HowFar {
     async fn answer(self, service: &Service) -> Result<u64, CallError> {
         service.admin()?.up_to_date().await?;
         Ok(service.group(ShardId::CATALOG)?.applied_index())
+    }
+}
+
+/// How current the node's catalog is. Sent at every feature level, because a node that is behind may not know the
+/// level; an older node does not answer, which counts as no information.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReportFreshness;
+
+impl Request for ReportFreshness {
+    type Answer = FreshnessReport;
+
+    async fn answer(self, service: &Service) -> Result<FreshnessReport, CallError> {
+        Ok(service.freshness.report())
     }
 }

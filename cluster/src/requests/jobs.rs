@@ -2,6 +2,7 @@
 
 use actors::device::Why;
 use actors::id::ShardId;
+use actors::level::Level;
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,27 @@ impl Request for TallyJobs {
         let Self { shard, jobs } = self;
         let handle = service.led(shard)?;
         barrier(&handle).await?;
-        service.scan(move || tallies(&handle.group.shared, &jobs)).await
+        let counted = service.scan(move || tallies(&handle.group.shared, &jobs)).await?;
+        // Below that level the driver's requests look like any other.
+        if service.router.level.get() < Level::JOB_DRIVER_CONTACT {
+            service.driver_contacts.record(shard);
+        }
+        Ok(counted)
+    }
+}
+
+/// The same for the job driver, whose requests keep the shard's jobs going. From [`Level::JOB_DRIVER_CONTACT`] on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TallyForDriver(pub TallyJobs);
+
+impl Request for TallyForDriver {
+    type Answer = Vec<Tally>;
+
+    async fn answer(self, service: &Service) -> Result<Vec<Tally>, CallError> {
+        let shard = self.0.shard;
+        let counted = self.0.answer(service).await?;
+        service.driver_contacts.record(shard);
+        Ok(counted)
     }
 }
 

@@ -7,6 +7,7 @@ pub mod alarms;
 mod asking;
 pub mod catalog;
 pub mod devices;
+pub mod driver_contacts;
 pub mod feed;
 pub mod groups;
 pub mod images;

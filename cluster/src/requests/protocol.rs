@@ -11,14 +11,16 @@ use actors::wire::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
 use super::alarms::{AwaitRules, ListAlarms, ListNotices, WatchOf};
-use super::catalog::{AskAdmin, AskAdminFor, ChangeCatalog, ChangeCatalogFor, Holders, HowFar, ReadAudit, WriteNotes};
+use super::catalog::{
+    AskAdmin, AskAdminFor, ChangeCatalog, ChangeCatalogFor, Holders, HowFar, ReadAudit, ReportFreshness, WriteNotes,
+};
 use super::devices::{
     CountDevices, Feedback, FindDevices, HandOver, ListDevices, Live, Messages, ReadReceipt, Telemetry,
 };
 use super::feed::{GroupsTold, ListGroups, MoveGroup, ReadFeed};
 use super::groups::SumGroups;
 use super::images::{HeldImages, ImagePiece, ReadImage};
-use super::jobs::{ListShares, LowestPlaces, Places, TallyJobs};
+use super::jobs::{ListShares, LowestPlaces, Places, TallyForDriver, TallyJobs};
 use super::node::{Flush, LookBack, NodeReport, Report, Scrub, TellDoors, Used};
 use super::replicas::{Acked, AckedBy, DigestAt, MarkDigest, Memberships, SendState, TakeStep};
 use super::{Request, Service};
@@ -30,6 +32,7 @@ use crate::api::{
 use crate::audit::AuditTold;
 use crate::catalog::jobs::Tally;
 use crate::figures::Figures;
+use crate::freshness::FreshnessReport;
 use crate::one_of::one_of;
 use crate::quota::NodeUse;
 use crate::raft::membership::Membership;
@@ -99,6 +102,8 @@ requests! {
     WatchOf,
     LookBack,
     AwaitRules,
+    ReportFreshness,
+    TallyForDriver,
 }
 
 one_of! {
@@ -138,6 +143,7 @@ one_of! {
         GroupSums(GroupSums),
         RuleWatch(RuleWatch),
         Figures(Vec<Figures>),
+        Freshness(FreshnessReport),
     }
 }
 

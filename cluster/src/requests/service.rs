@@ -9,12 +9,14 @@ use actors::ports::{CallError, ReplyTo};
 use actors::shell::LivePolicy;
 use tokio::sync::{oneshot, Notify, Semaphore};
 
+use super::driver_contacts::DriverContacts;
 use super::rebuilds::Rebuilds;
 use super::scrubbing::Scrubbing;
 use crate::admin::Admin;
 use crate::api::Doors;
 use crate::background::Background;
 use crate::figures::LastHour;
+use crate::freshness::Freshness;
 use crate::images::ImageStore;
 use crate::quota::Meters;
 use crate::raft::group::Group;
@@ -33,6 +35,9 @@ pub struct Service {
     pub router: Arc<Router>,
     /// Of the catalog; not open yet at the very start, and never in quarantine.
     pub catalog: Arc<OnceLock<Group>>,
+    /// How current this node's catalog is.
+    pub freshness: Arc<Freshness>,
+    pub driver_contacts: DriverContacts,
     pub rebuilds: Arc<Rebuilds>,
     /// Why this node takes no part in anything, if it does not.
     pub quarantine: Option<String>,

@@ -1,80 +1,152 @@
-//! Judges rules over groups when one of their windows has ended: adds up what the devices of all shards say of it, and
-//! tells the actors that stand for the groups.
+//! Evaluates group rules when one of their windows has ended: adds up the sums of all shards, and sends the verdicts
+//! to the actors that stand for the groups. A window waits for an unavailable shard and is evaluated late, in order.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actors::device::Command;
 use actors::id::{DeviceKey, ShardId, TenantId};
+use actors::level::Level;
 use actors::ports::CallError;
-use actors::rules::{group_id, GroupVerdict, GroupWindow, Rule, RuleAsk, Rules};
-use actors::time::Timestamp;
+use actors::rules::{group_id, GroupVerdict, Rule, RuleAsk, Rules};
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 
-use crate::api::{GroupSums, RULE_GROUPS_MAX};
+use super::window_queue::{PendingWindow, WindowQueue};
+use crate::api::RULE_GROUPS_MAX;
+use crate::catalog::group_windows::{self, GroupWindows};
+use crate::catalog::{write_catalog, CatalogCommand};
+use crate::raft::group::Group;
 use crate::requests::groups::SumGroups;
 use crate::Cluster;
 
 const TICK: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Shards that are asked, and groups that are told, at once.
+/// Shards that are queried, and groups that get a verdict, at once.
 const AT_ONCE: usize = 16;
 
-/// The end of the window that each rule was judged by last.
-type Judged = BTreeMap<(TenantId, String), Timestamp>;
-
-/// Who leads the catalog does it. After a change of leaders the last window may be judged twice, which changes nothing.
+/// Works on the catalog's leader. After a change of leaders the last window may be evaluated twice, which changes
+/// nothing.
 pub async fn run(cluster: Cluster) {
-    let mut judged = Judged::new();
+    let mut evaluator = None;
     loop {
         crate::grid::sleep(TICK).await;
-        let me = cluster.running.me.node;
-        if cluster.running.router.leader(ShardId::CATALOG) != Some(me) {
-            judged.clear();
+        let leads = cluster.leader(ShardId::CATALOG) == Some(cluster.running.me.node) && cluster.caught_up();
+        let Some(catalog) = cluster.running.service.catalog.get().filter(|_| leads) else {
+            evaluator = None;
             continue;
-        }
-        let book = cluster.policy().get().rules;
-        let rules = book
-            .tenants()
-            .flat_map(|(tenant, rules)| rules.all.iter().map(move |rule| (tenant, rules, rule)));
-        let rules = rules.filter(|(_, _, rule)| rule.per.is_some() && !rule.is_aside());
-        let mut known = Judged::new();
-        for (tenant, rules, rule) in rules {
-            let window = GroupWindow::latest(rule, cluster.clock().now());
-            let at = (tenant, rule.name.clone());
-            let (last, end) = (judged.get(&at).copied(), window.to);
-            if last != Some(end) {
-                if let Err(error) = judge(&cluster, tenant, (rules, rule), window).await {
-                    tracing::debug!(rule = rule.name, %error, "a rule's groups are judged later");
-                    known.extend(last.map(|last| (at, last)));
-                    continue;
-                }
+        };
+        if evaluator.is_none() {
+            match group_windows::read(&catalog.shared) {
+                Ok(recorded) => evaluator = Some(GroupEvaluator::new(recorded)),
+                Err(error) => tracing::error!(%error, "failed to read the progress of group rules"),
             }
-            known.insert(at, end);
         }
-        judged = known;
+        if let Some(evaluator) = &mut evaluator {
+            evaluator.round(&cluster).await;
+            evaluator.record(&cluster, catalog).await;
+        }
     }
 }
 
-async fn judge(
+struct GroupEvaluator {
+    queues: BTreeMap<(TenantId, String), WindowQueue>,
+    /// The progress that the catalog holds.
+    recorded: GroupWindows,
+}
+
+impl GroupEvaluator {
+    fn new(recorded: GroupWindows) -> Self {
+        let queues = recorded
+            .iter()
+            .map(|(at, (revision, end))| (at.clone(), WindowQueue::new(*revision, Some(*end))));
+        Self {
+            queues: queues.collect(),
+            recorded,
+        }
+    }
+
+    async fn round(&mut self, cluster: &Cluster) {
+        let book = cluster.policy().get().rules;
+        let rules = book
+            .enabled_tenants()
+            .flat_map(|(tenant, rules)| rules.all.iter().map(move |rule| (tenant, rules, rule)));
+        let mut former = std::mem::take(&mut self.queues);
+        // A shard that fails costs a round one timeout, however many rules there are.
+        let mut unavailable = BTreeSet::new();
+        for (tenant, rules, rule) in rules.filter(|(_, _, rule)| rule.per.is_some() && !rule.is_aside()) {
+            let at = (tenant, rule.name.clone());
+            let known = former.remove(&at).filter(|queue| queue.revision == rule.revision);
+            let mut queue = known.unwrap_or_else(|| WindowQueue::new(rule.revision, None));
+            if queue.extend(rule, cluster.clock().now(), cluster.shard_count()) {
+                tracing::warn!(
+                    rule = rule.name,
+                    "too many windows of a group rule are pending; some are skipped"
+                );
+            }
+            for pending in &mut queue.pending {
+                collect(cluster, tenant, pending, &mut unavailable).await;
+            }
+            while let Some(oldest) = queue.pending.front().filter(|oldest| oldest.missing.is_empty()) {
+                if let Err(error) = evaluate(cluster, (tenant, rules, rule), oldest, &mut queue.raised).await {
+                    tracing::debug!(rule = rule.name, %error, "failed to evaluate a group rule; retrying");
+                    break;
+                }
+                queue.pop();
+            }
+            self.queues.insert(at, queue);
+        }
+    }
+
+    async fn record(&mut self, cluster: &Cluster, catalog: &Group) {
+        let queues = self.queues.iter();
+        let progress = queues.filter_map(|(at, queue)| Some((at.clone(), (queue.revision, queue.evaluated?))));
+        let progress: GroupWindows = progress.collect();
+        if progress == self.recorded || cluster.running.router.level.get() < Level::GROUP_WINDOWS {
+            return;
+        }
+        let command = CatalogCommand::GroupWindows(progress.clone());
+        if let Ok(Ok(_)) = tokio::time::timeout(DEADLINE, write_catalog(catalog, &command)).await {
+            self.recorded = progress;
+        }
+    }
+}
+
+/// Adds the sums of the shards that answer. They are read on time, because devices discard old windows.
+async fn collect(
     cluster: &Cluster,
     tenant: TenantId,
-    (rules, rule): (&Arc<Rules>, &Arc<Rule>),
-    window: GroupWindow,
-) -> Result<(), CallError> {
-    let asking = &cluster.running.asking;
-    let shards = (0..cluster.shard_count()).map(ShardId);
-    let asks = shards.map(|shard| {
+    pending: &mut PendingWindow,
+    unavailable: &mut BTreeSet<ShardId>,
+) {
+    let shards: Vec<ShardId> = pending.missing.difference(unavailable).copied().collect();
+    let window = &pending.window;
+    let requests = shards.into_iter().map(|shard| async move {
         let window = window.clone();
-        asking.leader(shard, SumGroups { shard, tenant, window }, DEADLINE)
+        let request = SumGroups { shard, tenant, window };
+        (shard, cluster.running.asking.leader(shard, request, DEADLINE).await)
     });
-    let all = stream::iter(asks).buffer_unordered(AT_ONCE);
-    let all = all.try_fold(GroupSums::default(), |mut all, part| async move {
-        all.and(part);
-        Ok(all)
-    });
-    let GroupSums { groups, alarmed } = all.await?;
+    let mut answers = stream::iter(requests).buffer_unordered(AT_ONCE);
+    while let Some((shard, answer)) = answers.next().await {
+        match answer {
+            Ok(sums) => {
+                pending.sums.and(sums);
+                pending.missing.remove(&shard);
+            }
+            Err(error) => {
+                tracing::debug!(rule = window.rule, %shard, %error, "a group rule waits for a shard");
+                unavailable.insert(shard);
+            }
+        }
+    }
+}
+
+async fn evaluate(
+    cluster: &Cluster,
+    (tenant, rules, rule): (TenantId, &Rules, &Rule),
+    pending: &PendingWindow,
+    raised: &mut BTreeSet<String>,
+) -> Result<(), CallError> {
+    let (groups, alarmed) = (&pending.sums.groups, &pending.sums.alarmed);
     if groups.len() > RULE_GROUPS_MAX {
         tracing::error!(
             rule = rule.name,
@@ -82,16 +154,20 @@ async fn judge(
         );
         return Ok(());
     }
-    let verdicts = groups
+    let mut verdicts: Vec<GroupVerdict> = groups
         .iter()
-        .map(|(group, sums)| GroupVerdict::of(rule, group, sums, &rules.tables));
-    let news = verdicts.filter(|verdict| verdict.raise == Some(true) || alarmed.contains(&verdict.group));
+        .filter(|(_, sums)| !pending.is_late || sums.iter().any(Option::is_some))
+        .map(|(group, sums)| GroupVerdict::of(rule, group, sums, &rules.tables))
+        .collect();
+    let raises = verdicts.iter().filter(|verdict| verdict.raise == Some(true));
+    raised.extend(raises.map(|verdict| verdict.group.clone()));
+    verdicts.retain(|verdict| raised.contains(&verdict.group) || alarmed.contains(&verdict.group));
     let gone = alarmed.iter().filter(|group| !groups.contains_key(*group));
-    let gone = gone.map(|group| GroupVerdict::gone(&rule.name, group));
-    let told = news.chain(gone).map(|verdict| async move {
+    verdicts.extend(gone.map(|group| GroupVerdict::gone(&rule.name, group)));
+    let calls = verdicts.into_iter().map(|verdict| async move {
         let group = DeviceKey::new(tenant, group_id(&verdict.rule, &verdict.group));
         let command = Command::Rules(RuleAsk::Group(verdict));
         cluster.call(&group, command, DEADLINE).await.map(drop)
     });
-    stream::iter(told).buffer_unordered(AT_ONCE).try_collect::<()>().await
+    stream::iter(calls).buffer_unordered(AT_ONCE).try_collect::<()>().await
 }

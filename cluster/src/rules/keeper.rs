@@ -9,7 +9,6 @@ use actors::device::Command;
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::ports::{CallError, ReplyTo};
 use actors::rules::{Book, Rule, RuleAsk, Table, Track, Tracks};
-use actors::shell::supervisor::TaskError;
 use actors::wire::codec;
 use futures::{stream, StreamExt as _};
 use tokio::sync::oneshot;
@@ -95,30 +94,10 @@ fn keep<T>(
     }
 }
 
-/// Has devices go by what is defined, as soon as it is.
-///
-/// # Errors
-/// The node ends.
-pub async fn read(cluster: Cluster) -> Result<(), TaskError> {
-    let mut library = Library::default();
-    let (mut watched, mut caught_up) = (cluster.running.definitions.clone(), cluster.running.caught_up.clone());
-    loop {
-        let is_behind = !*caught_up.borrow_and_update();
-        let all = watched.borrow_and_update().clone();
-        let mut book = library.read(&all);
-        book.is_behind = is_behind;
-        cluster.policy().watch(Arc::new(book));
-        tokio::select! {
-            changed = watched.changed() => changed?,
-            changed = caught_up.changed(), if is_behind => changed?,
-        }
-    }
-}
-
 pub struct Keeper {
     cluster: Cluster,
-    /// The term and the rules with which all devices of a shard were looked at.
-    done: BTreeMap<ShardId, (u64, u64)>,
+    /// The term, the rules and the disabled tenants with which all devices of a shard were looked at.
+    done: BTreeMap<ShardId, (u64, u64, BTreeSet<TenantId>)>,
 }
 
 impl Keeper {
@@ -145,7 +124,7 @@ impl Keeper {
             .map(|handle| (handle.group.role(), handle))
             .filter(|(role, _)| role.leading);
         for (role, handle) in led {
-            let (shard, mark) = (handle.group.shard, (role.term, book.version));
+            let (shard, mark) = (handle.group.shard, (role.term, book.version, book.disabled.clone()));
             if self.done.get(&shard) == Some(&mark) {
                 continue;
             }
@@ -159,7 +138,7 @@ impl Keeper {
     async fn look_at_all(&self, handle: &ShardHandle, book: &Arc<Book>) -> Result<(), CallError> {
         barrier(handle).await?;
         self.tell_who_knows_others(handle, book).await?;
-        for (tenant, rules) in book.tenants() {
+        for (tenant, rules) in book.enabled_tenants() {
             for rule in rules.all.iter().filter(|rule| rule.silent_ms.is_some()) {
                 self.tell_whom_it_concerns(handle, tenant, rule).await?;
             }
@@ -192,7 +171,7 @@ impl Keeper {
                             let is_of_group = track.group.is_some() || group.is_some();
                             rule.is_none_or(|rule| rule.per.is_some() != is_of_group)
                         };
-                        if tracks.all.iter().any(is_gone) {
+                        if !book.disabled.contains(&device.tenant) && tracks.all.iter().any(is_gone) {
                             found.push(device);
                         }
                     }

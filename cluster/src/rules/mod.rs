@@ -4,14 +4,14 @@
 
 mod groups;
 mod keeper;
+mod window_queue;
 
 use std::fmt::Debug;
 use std::future::Future;
 use std::time::Duration;
 
-use actors::rules::Book;
+pub(crate) use keeper::Library;
 
-use crate::catalog::Definitions;
 use crate::Cluster;
 
 /// Before it begins again after a failure.
@@ -23,11 +23,9 @@ pub async fn run(cluster: Cluster) {
     let keep = keep_up("whoever looks after rules", || {
         keeper::Keeper::new(cluster.clone()).run()
     });
-    let read = keep_up("whoever reads rules", || keeper::read(cluster.clone()));
     let judge = keep_up("whoever judges groups", || groups::run(cluster.clone()));
     tokio::select! {
         _ = stop.wait_for(|stopped| *stopped) => {}
-        () = read => {}
         () = keep => {}
         () = judge => {}
     }
@@ -42,11 +40,4 @@ where
         tracing::error!(?ended, "{who} has failed, and begins again");
         tokio::time::sleep(PAUSE).await;
     }
-}
-
-/// What devices go by at the start of a node: what it had written down.
-pub fn book(definitions: &Definitions) -> Book {
-    let mut book = keeper::Library::default().read(definitions);
-    book.is_behind = true;
-    book
 }

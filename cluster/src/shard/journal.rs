@@ -4,7 +4,7 @@
 //! No timer: while proposals are in flight the next batch grows by itself. One per term of
 //! leadership; the first failure ends it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, Notify};
 
 use super::batch::Builder;
+use super::fence::CatalogFence;
 use super::proposal_scheduler::{ProposalPermit, ProposalScheduler, ProposalSlot};
 use super::reads;
 use crate::raft::group::{always, Group, ProposeError, Proposed};
 
-/// Proposals of one shard that may be in flight at once.
+/// Proposals of one shard that may be in flight at once. The catalog fence relies on there being one.
 const IN_FLIGHT_MAX: usize = 1;
 /// Items and bytes of one proposal.
 const BATCH_ITEMS_MAX: usize = 4096;
@@ -55,6 +56,10 @@ struct Batch {
     barriers: Vec<Barrier>,
     /// Ticket of the last item.
     last: Ticket,
+    /// In place of items: the entry that records the catalog version for the batches behind it.
+    fence_entry: Option<Bytes>,
+    /// Such an entry covers its items; later ones may be decided with a newer catalog.
+    is_sealed: bool,
 }
 
 impl Batch {
@@ -66,7 +71,7 @@ impl Batch {
     }
 
     fn is_full(&self) -> bool {
-        self.pending.len() >= BATCH_ITEMS_MAX || self.builder.len_bytes() >= BATCH_BYTES_MAX
+        self.is_sealed || self.pending.len() >= BATCH_ITEMS_MAX || self.builder.len_bytes() >= BATCH_BYTES_MAX
     }
 }
 
@@ -85,6 +90,7 @@ struct InFlight {
 pub struct ShardJournal {
     group: Group,
     downlink: Rc<dyn Fn(Downlink)>,
+    fence: OnceCell<Rc<CatalogFence>>,
     waiting: RefCell<VecDeque<Batch>>,
     in_flight: RefCell<VecDeque<InFlight>>,
     tickets: Cell<u64>,
@@ -144,6 +150,7 @@ impl ShardJournal {
         Rc::new(Self {
             group,
             downlink,
+            fence: OnceCell::new(),
             waiting: RefCell::default(),
             in_flight: RefCell::default(),
             tickets: Cell::new(0),
@@ -158,6 +165,11 @@ impl ShardJournal {
             replicate_seconds: metrics::histogram!("holdfast_stage_seconds", "stage" => "replicate"),
             batch_items: metrics::histogram!("holdfast_batch_items"),
         })
+    }
+
+    /// From now on the catalog version is committed before the events that were decided with it.
+    pub fn set_fence(&self, fence: Rc<CatalogFence>) {
+        let _ = self.fence.set(fence);
     }
 
     /// Runs `done` once everything submitted so far has been answered and this node is known to
@@ -239,11 +251,29 @@ impl ShardJournal {
             let Some(permit) = permit else {
                 return self.scheduler.ask(&self.slot);
             };
-            let Some(batch) = self.waiting.borrow_mut().pop_front() else {
+            let Some(batch) = self.next_batch() else {
                 return;
             };
             self.propose(batch, permit, tx.clone()).await;
         }
+    }
+
+    /// The first waiting batch, or the fence entry that has to precede it.
+    fn next_batch(&self) -> Option<Batch> {
+        let mut waiting = self.waiting.borrow_mut();
+        let first = waiting.front()?;
+        let fence = self
+            .fence
+            .get()
+            .filter(|_| !first.is_sealed && !first.builder.is_empty());
+        let Some(entry) = fence.and_then(|fence| fence.take_entry()) else {
+            return waiting.pop_front();
+        };
+        waiting.iter_mut().for_each(|batch| batch.is_sealed = true);
+        Some(Batch {
+            fence_entry: Some(entry),
+            ..Batch::default()
+        })
     }
 
     async fn propose(&self, mut batch: Batch, permit: ProposalPermit, tx: mpsc::UnboundedSender<(u64, Proposed)>) {
@@ -251,6 +281,7 @@ impl ShardJournal {
         self.next_id.set(id + 1);
         self.batch_bytes.set(batch.builder.len_bytes());
         let payload = (!batch.builder.is_empty()).then(|| batch.builder.take());
+        let payload = payload.or_else(|| batch.fence_entry.clone());
         self.batch_items.record(batch.pending.len() as f64);
         permit.carries(batch.pending.len());
         let proposed = tokio::time::Instant::now();
@@ -444,7 +475,7 @@ impl ShardJournal {
             ProposeError::NotNow | ProposeError::Unknown => None,
         };
         // A read that could not be confirmed says nothing about what was written.
-        if batch.pending.iter().any(|pending| pending.position.is_some()) {
+        if batch.fence_entry.is_some() || batch.pending.iter().any(|pending| pending.position.is_some()) {
             self.fail(leader);
         }
         let unknown = *error == ProposeError::Unknown;

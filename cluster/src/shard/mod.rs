@@ -10,6 +10,7 @@ mod batch_reader;
 mod cache;
 mod census;
 pub mod due;
+pub mod fence;
 pub mod journal;
 pub mod live;
 pub mod messages;

@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::due;
+use super::fence::CatalogFence;
 use super::journal::{Barrier, ShardJournal};
 use super::presence::{GatewayLife, Presence};
 use super::proposal_scheduler::ProposalScheduler;
@@ -29,6 +30,7 @@ use super::rows;
 use super::stages;
 use crate::config::ClusterConfig;
 use crate::fatal::{Fatal, OnFatal};
+use crate::freshness::Freshness;
 use crate::raft::group::{seeded, Group, Role};
 use crate::raft::machine::GroupShared;
 use crate::{feed, grid};
@@ -115,6 +117,8 @@ pub struct ShardEnv {
     pub scheduler: Arc<ProposalScheduler>,
     /// What all nodes can read.
     pub level: Arc<CurrentLevel>,
+    /// How current this node's catalog is.
+    pub freshness: Arc<Freshness>,
     /// How full the disk is; see [`crate::disk`].
     pub disk: Arc<crate::disk::DiskGuard>,
     /// Set while the process uses nearly as much memory as it may: idle devices leave at once.
@@ -143,6 +147,7 @@ impl Store for CommittedRows {
 struct Serving {
     host: ShardHost,
     journal: Rc<ShardJournal>,
+    fence: Rc<CatalogFence>,
     presence: Presence,
     sweeps: due::Sweeps,
     sweep_at: Instant,
@@ -370,12 +375,26 @@ impl Runtime {
 
     fn serve(&mut self) {
         let env = &self.env;
+        let fence = match CatalogFence::read(&self.group.shared, env.freshness.clone(), env.level.clone()) {
+            Ok(fence) => Rc::new(fence),
+            Err(error) => {
+                if error.kind() != std::io::ErrorKind::NotConnected {
+                    (env.fatal)(Fatal::of(
+                        format!("shard {}: state cannot be read", self.group.shard),
+                        &error,
+                    ));
+                }
+                self.lead = Lead::Following;
+                return;
+            }
+        };
         let downlink = env.downlink.clone();
         let journal = ShardJournal::new(
             self.group.clone(),
             env.scheduler.clone(),
             Rc::new(move |note| downlink(note)),
         );
+        journal.set_fence(fence.clone());
         let task = JournalTask {
             attempt: self.attempt,
             internal: self.internal.clone(),
@@ -407,6 +426,7 @@ impl Runtime {
         self.lead = Lead::Serving(Box::new(Serving {
             host,
             journal,
+            fence,
             presence: Presence::default(),
             sweeps: due::Sweeps::default(),
             sweep_at: next_sweep(self.group.shard, false),
@@ -458,6 +478,10 @@ impl Runtime {
             // The leader balancer asks again.
             Lead::Recovering { .. } if matches!(message, ShardMsg::Transfer { .. }) => {}
             Lead::Recovering { .. } => self.waiting.push_back(message),
+            // Callers retry until the node has caught up or has handed the shard over.
+            Lead::Serving(serving) if matches!(message, ShardMsg::Call { .. }) && !serving.fence.is_open() => {
+                message.refuse(self.not_leader());
+            }
             Lead::Serving(serving) => match message {
                 ShardMsg::Call {
                     key,
@@ -547,7 +571,11 @@ impl Runtime {
             return;
         };
         let (sweep, before) = (serving.sweep_at <= Instant::now(), serving.host.counts());
-        let due = if sweep { self.swept(now_ms) } else { Ok(Vec::new()) };
+        let due = if sweep && serving.fence.is_open() {
+            self.swept(now_ms)
+        } else {
+            Ok(Vec::new())
+        };
         let Lead::Serving(serving) = &mut self.lead else { return };
         if sweep {
             serving.sweep_at = next_sweep(self.group.shard, serving.sweeps.is_calm());
@@ -598,6 +626,8 @@ impl Runtime {
                 steps: clock.steps(),
             };
             due = serving.sweeps.sweep(shared, moment, config.telemetry_age_max)?;
+            let rules = config.policy.get().rules;
+            due.retain(|(key, command)| !matches!(command, Command::Rules(_)) || !rules.disabled.contains(&key.tenant));
         }
         let grace_ms = u64::try_from(config.gateway_grace.as_millis()).unwrap_or(u64::MAX);
         due.extend(

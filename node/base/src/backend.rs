@@ -221,9 +221,25 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Why devices should be sent to other nodes, if they should.
     fn unready(&self) -> Vec<Unfit>;
-    /// Whether this node knows what the cluster decided before it started.
+    /// Whether this node's catalog lease is valid. Without it no token, policy or enrollment group is honoured.
     fn caught_up(&self) -> bool {
         true
+    }
+    /// Whether the catalog is current enough for devices; it also is while the catalog has no leader.
+    fn serves_devices(&self) -> bool {
+        self.caught_up()
+    }
+    /// Whether the node's wait for the catalog at its start is over, with or without success.
+    fn has_started(&self) -> bool {
+        self.caught_up()
+    }
+    /// Whether the lease is being renewed on time. If not, an unknown credential may be a new one.
+    fn hears_catalog(&self) -> bool {
+        self.caught_up()
+    }
+    /// Applies every catalog change committed before the call; `false` if that takes longer than `timeout`.
+    fn sync_catalog(&self, _timeout: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(self.caught_up()))
     }
 }
 
@@ -509,6 +525,22 @@ impl Backend for KeyWrapping {
 
     fn caught_up(&self) -> bool {
         self.0.caught_up()
+    }
+
+    fn serves_devices(&self) -> bool {
+        self.0.freshness().serves_devices()
+    }
+
+    fn has_started(&self) -> bool {
+        self.0.freshness().has_started()
+    }
+
+    fn hears_catalog(&self) -> bool {
+        self.0.hears_catalog()
+    }
+
+    fn sync_catalog(&self, timeout: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(self.0.freshness().sync(timeout))
     }
 }
 

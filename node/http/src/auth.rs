@@ -16,6 +16,7 @@ use std::time::Duration;
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::AUTHORIZATION;
+use actix_web::http::StatusCode;
 use actix_web::middleware::Next;
 use actix_web::{web, Error, HttpMessage as _, ResponseError as _};
 use actors::id::{DeviceId, TenantId};
@@ -33,7 +34,7 @@ use tokio::time::Instant;
 
 use super::context::{App, Arrived};
 use super::problem::{Kind, Problem};
-use super::{own, session, signed};
+use super::{own, session, signed, stale_catalog};
 
 /// What a route asks of whoever comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +113,8 @@ pub struct JoinBearer(pub String);
 
 const JOIN_PATH: &str = "/api/v1/cluster/nodes";
 const JOIN_PREFIX: &[u8] = b"hfj-";
+/// How long a request with an unknown credential waits for the catalog's latest changes.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lets a request through that carries a valid token; everything else is answered with 401.
 pub async fn authenticate(
@@ -122,7 +125,15 @@ pub async fn authenticate(
     match identified(&request).await {
         Ok(principal) => {
             request.extensions_mut().insert(principal);
-            Ok(next.call(request).await?.map_into_boxed_body())
+            let response = next.call(request).await?;
+            let app = response.request().app_data::<web::Data<App>>();
+            if response.status() == StatusCode::NOT_FOUND
+                && stale_catalog::names_catalog_item(response.request().path())
+                && app.is_some_and(|app| !app.backend.caught_up())
+            {
+                return Ok(response.into_response(stale_catalog::not_current().error_response()));
+            }
+            Ok(response.map_into_boxed_body())
         }
         Err(problem) => Ok(request.into_response(problem.error_response())),
     }
@@ -185,10 +196,19 @@ fn forbidden(principal: &Principal, permission: Permission) -> Problem {
 
 /// Whoever has a valid token, devices included.
 async fn identified(request: &ServiceRequest) -> Result<Principal, Problem> {
-    let Some(claim) = own::claim(request) else {
-        return principal(request);
-    };
     let app = request.app_data::<web::Data<App>>().expect("the server registers it");
+    let Some(claim) = own::claim(request) else {
+        return match principal(request) {
+            // The credential may have been created a moment ago, at another node.
+            Err(problem) if problem.kind == Kind::Unauthenticated && stale_catalog::has_catalog_credential(request) => {
+                match app.backend.caught_up() && app.backend.sync_catalog(SYNC_TIMEOUT).await {
+                    true => principal(request),
+                    false => Err(stale_catalog::not_current()),
+                }
+            }
+            verdict => verdict,
+        };
+    };
     let (who, permissions) = own::judge(app, request, claim).await?;
     known(app, request, who, permissions)
 }
@@ -232,8 +252,11 @@ fn holder(app: &App, request: &ServiceRequest, given: &[u8]) -> Result<Principal
     } else {
         let text = std::str::from_utf8(given).ok();
         let (id, secret) = text.and_then(access::parse).ok_or_else(unknown)?;
-        let access = known_access(app)?;
-        let token = of_token(&access, id, secret, now()).map_err(|error| bad(&error))?;
+        let access = known_access(app, request)?;
+        let token = of_token(&access, id, secret, now()).map_err(|error| match app.backend.caught_up() {
+            true => bad(&error),
+            false => stale_catalog::not_current(),
+        })?;
         let who = Who::Token {
             id: id.to_owned(),
             expires: token.expires,
@@ -244,18 +267,22 @@ fn holder(app: &App, request: &ServiceRequest, given: &[u8]) -> Result<Principal
     known(app, request, who, permissions)
 }
 
-/// Which tokens and policies count; 503 while that is not known, just after a start.
-pub(super) fn known_access(app: &App) -> Result<Arc<Access>, Problem> {
-    if app.backend.caught_up() {
-        return Ok(app.backend.access().borrow().clone());
+/// Which tokens and policies count; 503 while the catalog is not current, except for diagnosis.
+pub(super) fn known_access(app: &App, request: &ServiceRequest) -> Result<Arc<Access>, Problem> {
+    let backend = &*app.backend;
+    if backend.caught_up() || backend.has_started() && stale_catalog::is_diagnostic(backend, request) {
+        return Ok(backend.access().borrow().clone());
     }
-    let detail = "the node has just started and does not know yet which tokens count; ask again in a moment";
-    Err(Problem::new(Kind::NotReady, detail))
+    Err(stale_catalog::not_current())
 }
 
 /// Somebody who has proved who they are, and the tenant that is meant.
 fn known(app: &App, request: &ServiceRequest, who: Who, permissions: Permissions) -> Result<Principal, Problem> {
-    let chosen = chosen(&who, named(request)?, &app.backend.tenants().borrow())?;
+    let chosen = chosen(&who, named(request)?, &app.backend.tenants().borrow());
+    let chosen = chosen.map_err(|problem| match problem.kind {
+        Kind::TenantNotFound if !app.backend.caught_up() => stale_catalog::not_current(),
+        _ => problem,
+    })?;
     Ok(Principal {
         tenant: chosen.unwrap_or(TenantId::DEFAULT),
         chosen,

@@ -60,6 +60,9 @@ async fn attempt(
     attempt: Attempt,
 ) -> Result<Registered, Unregistered> {
     let registrar = app.config.registrar.as_ref().ok_or(Unregistered::NotProven)?;
+    if !registrar.is_available() {
+        return Err(Unregistered::NotNow);
+    }
     let mut values = request.headers().get_all(AUTHORIZATION);
     let token = values.next().and_then(|value| value.to_str().ok()).unwrap_or_default();
     let scope = registrar.scope(scope).ok_or(Unregistered::NotProven)?;

@@ -105,7 +105,13 @@ pub async fn get(context: Context, payload: web::Payload) -> Result<HttpResponse
         CannotWatch::Stopping => Problem::new(Kind::NotReady, "the node is stopping; ask another one"),
     })?;
     let backend = &context.app.backend;
-    let ended = auth::ended(context.principal.who.clone(), backend.access(), backend.tenants());
+    let (who, backend) = (context.principal.who.clone(), backend.clone());
+    let ended = async move {
+        tokio::select! {
+            () = auth::ended(who.clone(), backend.access(), backend.tenants()) => {}
+            () = super::stale_catalog::lease_expired(&who, backend.clone()) => {}
+        }
+    };
     if is_websocket(&request) {
         return websocket(&request, payload, watch, ended);
     }

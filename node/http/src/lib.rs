@@ -59,6 +59,7 @@ mod server;
 mod session;
 mod signed;
 mod since;
+mod stale_catalog;
 mod telemetry;
 mod tenants;
 mod tokens;

@@ -17,10 +17,11 @@ use node_base::identity::tenant::{self, ClaimedTenant};
 use node_base::identity::{sas, Dialled, Why};
 use tokio::time::Instant;
 
-use super::auth::{known_access, named, Who};
+use super::auth::{named, Who};
 use super::context::{asked, odd_answer, until, App};
 use super::ingest::open_meter;
 use super::problem::{Ask, Kind, Problem};
+use super::stale_catalog::not_current;
 
 /// Which device is said to have signed the request, and what is to prove it.
 pub struct Claim {
@@ -58,9 +59,18 @@ pub fn claim(request: &ServiceRequest) -> Option<Claim> {
 /// 401 unless a key of that very device signed it, and it is enabled; 429 and 503: nobody could tell in time, or
 /// its tenant may send nothing now.
 pub async fn judge(app: &App, request: &ServiceRequest, claim: Claim) -> Result<(Who, Permissions), Problem> {
-    // Just started: the tenant may have been made, or disabled, since this node was last there.
-    known_access(app)?;
-    let of = whose(app, request, claim.host.as_deref())?;
+    // The tenant may have been created or disabled without this node's knowledge.
+    if !app.backend.serves_devices() {
+        return Err(not_current());
+    }
+    let of = whose(app, request, claim.host.as_deref());
+    let of = of.map_err(|problem| {
+        if app.backend.caught_up() {
+            problem
+        } else {
+            not_current()
+        }
+    })?;
     // What will be refused anyway is not worth a read.
     open_meter(app, of)?;
     let device = DeviceKey::new(of, claim.device);

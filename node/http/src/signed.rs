@@ -38,7 +38,7 @@ pub fn judge(app: &App, request: &ServiceRequest, text: &str, now: Timestamp) ->
         signature: token.signature.clone(),
         expires_at: token.expires_at,
     };
-    let access = known_access(app)?;
+    let access = known_access(app, request)?;
     let tolerance = Policy::default().token_tolerance_secs;
     if has_ended(token.expires_at, now, tolerance) {
         let [ended, now] = [token.expires_at, now].map(stamp::text);

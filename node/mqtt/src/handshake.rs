@@ -239,8 +239,8 @@ async fn open(
     if shared.stopping().is_some() {
         return Err(NoEntry::Draining.into());
     }
-    // Just started: the tenant may have been made, or let in again, since this node was last there.
-    if !shared.devices.caught_up() {
+    // The tenant may have been created, enabled or disabled without this node's knowledge.
+    if !shared.devices.serves_devices() {
         return Err(NoEntry::Unavailable.into());
     }
     let certificate = Certificate::of(stream.certificates(), &shared.authenticator.authority);
@@ -325,6 +325,9 @@ fn vouched(shared: &Shared, identity: &Identity) -> Result<Option<Vouched>, NoEn
     let Some(name) = &identity.policy else {
         return Ok(None);
     };
+    if !shared.devices.caught_up() {
+        return Err(NoEntry::Unavailable);
+    }
     let access = shared.devices.access().borrow().clone();
     let (now, rules) = (now(), shared.policy.get());
     let of = (identity.tenant, name.as_str());

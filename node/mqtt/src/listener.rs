@@ -38,6 +38,9 @@ use super::{handshake, metrics, upgrade};
 const LOAD_POLL: Duration = Duration::from_millis(500);
 /// How often a draining node is asked whether its connections may go.
 const DRAIN_POLL: Duration = Duration::from_millis(100);
+/// How often the catalog lease is checked, and how long connections outlast it.
+const CATALOG_POLL: Duration = Duration::from_secs(1);
+const CATALOG_GRACE: Duration = Duration::from_secs(10);
 /// Pause after an accept that failed (out of descriptors, mostly).
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// How often waiting connections are counted.
@@ -170,6 +173,7 @@ impl Gateway {
         first.spawn(watch_drain(shared.clone()));
         first.spawn(watch_tenants(shared.clone()));
         first.spawn(watch_policies(shared.clone()));
+        first.spawn(watch_catalog(shared.clone()));
         first.spawn(watch_load(shared.clone()));
         tracing::info!(%address, websocket = ?ws_address, tls = ?tls_address, tls_websocket = ?wss_address, "MQTT listening");
         Ok(Self {
@@ -585,7 +589,26 @@ async fn watch_policies(shared: Arc<Shared>) {
     let mut changes = shared.devices.access();
     while changes.changed().await.is_ok() {
         let access = changes.borrow_and_update().clone();
-        shared.registry.stop_unvouched(|tenant, by| by.lasts(&access, tenant));
+        shared
+            .registry
+            .stop_unvouched(|tenant, by| by.lasts(&access, tenant), Stop::Disabled);
+    }
+}
+
+/// Closes the connections that a catalog change could have ended without this node's knowledge: those of policies
+/// when the lease has expired, and all when the node is behind. A short gap closes none, because a fleet would reconnect.
+async fn watch_catalog(shared: Arc<Shared>) {
+    let mut current_at = tokio::time::Instant::now();
+    while shared.stopping() != Some(Stop::ShuttingDown) {
+        cluster::grid::sleep(CATALOG_POLL).await;
+        if shared.devices.caught_up() {
+            current_at = tokio::time::Instant::now();
+        } else if current_at.elapsed() >= CATALOG_GRACE {
+            match shared.devices.serves_devices() {
+                true => shared.registry.stop_unvouched(|_, _| false, Stop::Draining),
+                false => shared.registry.stop(Stop::Draining),
+            }
+        }
     }
 }
 

@@ -30,9 +30,13 @@ pub trait Devices: Send + Sync + 'static {
     fn draining(&self) -> bool;
     /// Draining, and nothing is led here any more.
     fn drained(&self) -> bool;
-    /// Whether this node knows what the cluster decided before it started.
+    /// Whether this node's catalog lease is valid. Without it no token, policy or enrollment group is honoured.
     fn caught_up(&self) -> bool {
         true
+    }
+    /// Whether the catalog is current enough for devices; it also is while the catalog has no leader.
+    fn serves_devices(&self) -> bool {
+        self.caught_up()
     }
     /// Whether it knows what the cluster decided lately.
     fn hears_catalog(&self) -> bool {
@@ -91,6 +95,9 @@ impl Devices for cluster::Cluster {
     }
     fn caught_up(&self) -> bool {
         cluster::Cluster::caught_up(self)
+    }
+    fn serves_devices(&self) -> bool {
+        self.freshness().serves_devices()
     }
     fn hears_catalog(&self) -> bool {
         cluster::Cluster::hears_catalog(self)

@@ -133,13 +133,11 @@ impl Registry {
     }
 
     /// Stops the connections whose key vouches for nobody any more.
-    pub(super) fn stop_unvouched(&self, lasts: impl Fn(TenantId, &Vouched) -> bool) {
+    pub(super) fn stop_unvouched(&self, lasts: impl Fn(TenantId, &Vouched) -> bool, stop: Stop) {
         for stripe in &self.stripes {
             for (key, all) in lock(stripe).iter() {
                 let over = |live: &&Live| live.vouched.as_ref().is_some_and(|by| !lasts(key.tenant, by));
-                all.iter()
-                    .filter(over)
-                    .for_each(|live| live.mailbox.stop(Stop::Disabled));
+                all.iter().filter(over).for_each(|live| live.mailbox.stop(stop));
             }
         }
     }

@@ -148,7 +148,7 @@ impl Office {
     fn look(&mut self, destinations: &Arc<Destinations>) {
         let backend = self.config.backend.clone();
         // Before that a route may be known here that was deleted long ago.
-        if !backend.caught_up() || !backend.has_feeds() || backend.quarantine().is_some() {
+        if !backend.serves_devices() || !backend.has_feeds() || backend.quarantine().is_some() {
             return;
         }
         let (definitions, tenants) = (backend.definitions(), backend.tenants().borrow().clone());

@@ -38,6 +38,11 @@ impl Scratch<'_> {
         if configurations.is_empty() && former.is_empty() {
             return;
         }
+        // A configuration that is unknown here may be newer than this node's catalog, rather than deleted.
+        let is_unknown = |held: &Held| !configurations.iter().any(|known| known.id == held.configuration);
+        if standing.disabled.contains(&self.context.key.tenant) || standing.is_behind && former.iter().any(is_unknown) {
+            return;
+        }
         let mut wanted: BTreeMap<&[String], (&Json, &str)> = BTreeMap::new();
         for configuration in configurations {
             let settings = configuration.settings_for(self.context.key);

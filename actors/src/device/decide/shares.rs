@@ -256,7 +256,10 @@ impl<'a> Scratch<'a> {
             let (Some(order), Some(share)) = (order, self.state.shares().of(job).cloned()) else {
                 continue;
             };
-            self.judge(order, share, cause);
+            // In a disabled tenant nothing begins or times out, but a job can be stopped.
+            if !standing.disabled.contains(&self.context.key.tenant) || matches!(order.halt, Some(Halt::Stopped(_))) {
+                self.judge(order, share, cause);
+            }
         }
     }
 
@@ -302,7 +305,7 @@ impl<'a> Scratch<'a> {
     }
 
     fn begin_if_it_may(&mut self, order: &Order, share: Share, cause: &Cause) {
-        if order.halt.is_some() || u64::from(share.place) >= order.opened {
+        if order.halt.is_some() || self.context.policy.standing.is_behind || u64::from(share.place) >= order.opened {
             return self.note(share, Why::Turn, order.until, "");
         }
         let registration = self.state.registration.as_ref();

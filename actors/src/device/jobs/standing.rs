@@ -1,7 +1,7 @@
 //! What operators want of a tenant's devices, as the node that decides knows it: running jobs and standing
 //! configurations. Handed to `decide`, never to `apply`: what it causes travels in events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -147,6 +147,10 @@ pub struct Standing {
     pub orders: BTreeMap<(TenantId, JobId), Arc<Order>>,
     /// Of each tenant, the most important first.
     pub configurations: BTreeMap<TenantId, Vec<Configuration>>,
+    /// The node's catalog is not confirmed: a job may have been stopped, and a configuration may be missing.
+    pub is_behind: bool,
+    /// Disabled tenants. Their jobs and configurations change no device.
+    pub disabled: BTreeSet<TenantId>,
 }
 
 impl PartialEq for Standing {

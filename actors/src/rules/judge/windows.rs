@@ -8,6 +8,18 @@ use super::Judge;
 use crate::sums::Sums;
 use crate::time::Timestamp;
 
+/// The oldest pane that a group rule keeps beside the one at `begin`, whatever its age: after an outage, the first new
+/// message must not discard a window that is not evaluated yet. A rule keeps no more panes for that than it may have.
+fn retained_from(rule: &Rule, panes: &[Pane], begin: Timestamp) -> Timestamp {
+    let (Window::Hopping { size_ms, hop_ms }, Some(_)) = (rule.window, &rule.per) else {
+        return Timestamp(u64::MAX);
+    };
+    let panes_max = (size_ms + rule.late_ms.unwrap_or_default()).div_ceil(hop_ms) + GROUP_HOPS;
+    let others = panes.iter().rev().filter(|pane| pane.begin != begin);
+    let oldest = others.take(usize::try_from(panes_max - 1).unwrap_or(usize::MAX)).last();
+    oldest.map_or(begin, |pane| pane.begin)
+}
+
 impl Judge<'_> {
     /// A message adds its numbers to the window.
     pub(super) fn gather(&mut self, rule: &Rule, seen: &Seen<'_>, values: &[Option<f64>]) {
@@ -66,7 +78,11 @@ impl Judge<'_> {
         let sums = sums.collect();
         let pane = Pane { begin, sums };
         // Panes of another definition are about something else.
-        let from = if is_new { Timestamp(u64::MAX) } else { from };
+        let from = if is_new {
+            Timestamp(u64::MAX)
+        } else {
+            from.min(retained_from(rule, panes, begin))
+        };
         self.move_to(rule, head, Some((from, Some(pane))));
         if let Window::Last(count) = rule.window {
             if self.track(&rule.name).is_some_and(|track| track.panes.len() == count) {

@@ -24,6 +24,10 @@ pub const PAYLOAD_DIGEST: u8 = 2;
 pub const PAYLOAD_FORGET: u8 = 3;
 /// Followed by what changes the shard's feeds. From [`actors::level::Level::FEEDS`] on.
 pub const PAYLOAD_FEED: u8 = 4;
+/// Followed by the catalog version that the shard decides with. From [`actors::level::Level::CATALOG_FENCE`] on.
+pub const PAYLOAD_CATALOG_VERSION: u8 = 7;
+/// The row that keeps the last such version.
+pub const CATALOG_VERSION_ROW: &[u8] = b"catalog-version";
 
 /// Where a feed ends, as far as it is applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -17,6 +17,7 @@ mod state_machine;
 pub use application::{
     Apply, FeedEnd, Rows, Telling, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_DIGEST, PAYLOAD_FEED, PAYLOAD_FORGET,
 };
+pub use application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
 pub use digests::{hash_rows, Digest};
 pub use meta::{GroupMeta, Position};
 pub use shared::GroupShared;

@@ -8,6 +8,7 @@ use actors::id::ShardId;
 use actors::wire::codec;
 
 use super::application::{Apply, HeldOps, Rows, PAYLOAD_APP, PAYLOAD_DIGEST, PAYLOAD_FEED, PAYLOAD_FORGET};
+use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
 use super::meta::{GroupMeta, Position};
 use super::shared::GroupShared;
 use crate::raft::types::{term_of, Applied, EntryPayload, LogId, StoredMembership};
@@ -56,6 +57,13 @@ impl Core {
                     applied = self.app.apply(at, &payload.0.slice(1..), &mut rows)?;
                 }
                 Some(&PAYLOAD_DIGEST) => digest = true,
+                Some(&PAYLOAD_CATALOG_VERSION) => {
+                    let mut rows = Rows {
+                        space: self.space(shard),
+                        held: &mut self.held,
+                    };
+                    rows.put(rows.space.extra(CATALOG_VERSION_ROW), payload.0[1..].to_vec());
+                }
                 Some(&PAYLOAD_FORGET) => {
                     let mut rows = Rows {
                         space: self.space(shard),

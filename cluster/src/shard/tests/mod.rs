@@ -1,6 +1,7 @@
 //! Promises of a shard: how its log becomes rows, how its journal answers, what its reads say.
 
 mod apply;
+mod fence;
 mod journal;
 mod reads;
 mod runtime;

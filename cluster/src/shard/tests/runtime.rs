@@ -22,6 +22,7 @@ fn env(group: &Group, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sender<bo
         gateway_life: Arc::new(|_| GatewayLife::Alive),
         scheduler: Arc::default(),
         level: Arc::default(),
+        freshness: Arc::default(),
         disk: Arc::new(DiskGuard::watching(dir.to_owned())),
         memory_pressure: Arc::default(),
         memory_full: Arc::default(),

@@ -92,7 +92,7 @@ impl Groups for Live {
 
     fn history(&self) -> Option<History> {
         // Before it has caught up, it may not know the first node yet, and take another's name.
-        let knows = self.cluster.caught_up() && self.cluster.quarantine().is_none();
+        let knows = self.cluster.freshness().serves_devices() && self.cluster.quarantine().is_none();
         let catalog = knows.then(|| self.cluster.catalog())?;
         History::of(&self.cluster_id, &catalog)
     }

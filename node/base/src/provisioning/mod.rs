@@ -203,12 +203,20 @@ impl Registrar {
         tenants.is_enabled(scope.tenant).then_some(scope)
     }
 
+    /// Whether scopes and enrollment groups are current here. If not, registrations are answered with "try again".
+    pub fn is_available(&self) -> bool {
+        self.backend.caught_up()
+    }
+
     /// Registers the device if it is new, and says where it belongs.
     ///
     /// # Errors
     /// Why it is not registered.
     pub async fn register(&self, registrant: &Registrant, attempt: Attempt) -> Result<Registered, Unregistered> {
         let done = self.try_to(registrant, attempt).await;
+        if done == Err(Unregistered::NotProven) && !self.backend.hears_catalog() {
+            return Err(Unregistered::NotNow);
+        }
         if done == Err(Unregistered::NotProven) {
             let why = Why::refused(&registrant.proof, self.clock.now(), self.tolerance_secs);
             tracing::debug!(registration = registrant.id, %why, "registration refused");
@@ -217,6 +225,9 @@ impl Registrar {
     }
 
     async fn try_to(&self, registrant: &Registrant, attempt: Attempt) -> Result<Registered, Unregistered> {
+        if !self.is_available() {
+            return Err(Unregistered::NotNow);
+        }
         // The scope may have been taken away since the connection began.
         if self.scope(&registrant.scope.id).as_ref() != Some(&registrant.scope) {
             return Err(Unregistered::NotProven);

@@ -76,6 +76,19 @@ async fn no_token_counts_before_the_node_has_caught_up() {
     send(edge.with(&token, "GET", "/cluster")).await.expect(200);
 }
 
+#[actix_web::test]
+async fn a_node_that_is_behind_calls_nothing_unknown() {
+    let edge = edge();
+    let (id, token) = edge.token("owner", &[]).await;
+    send(edge.request("DELETE", &format!("/tokens/{id}"))).await.expect(204);
+    send(edge.with(&token, "GET", "/devices")).await.expect(401);
+    edge.fake.behind.store(true, Ordering::Relaxed);
+    send(edge.with(&token, "GET", "/devices"))
+        .await
+        .problem(503, "not-ready");
+    edge.get("/tenants/acme").await.problem(503, "not-ready");
+}
+
 /// Each route with each role: let through exactly where the table says so, and told what is missing.
 #[actix_web::test]
 async fn every_route_is_open_to_the_roles_that_have_its_permission_and_to_no_other() {

@@ -140,7 +140,7 @@ impl Desk {
     /// What devices owe, as their leaders know it. Those without a leader come later, and so do those for whom there is
     /// no room: what cannot be sent does not stand before the rest.
     async fn collect(&self, places: &mut Places) -> Vec<Due> {
-        let leaders = self.backend.leaders();
+        let (leaders, tenants) = (self.backend.leaders(), self.backend.tenants().borrow().clone());
         let room = HELD_MAX / leaders.len().max(1);
         let (mut former, mut dues) = (std::mem::take(places), Vec::new());
         for node in leaders {
@@ -157,6 +157,10 @@ impl Desk {
                     break;
                 };
                 for DeviceNotices { device, owed, .. } in page.devices {
+                    // The notifications of a disabled tenant wait until it is enabled.
+                    if !tenants.is_enabled(device.tenant) {
+                        continue;
+                    }
                     dues.extend(owed.into_iter().map(|owed| Due {
                         device: device.clone(),
                         owed,

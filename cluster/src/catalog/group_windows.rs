@@ -1,0 +1,21 @@
+//! The last evaluated window of each group rule, so that a new leader of the catalog continues after it.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use actors::id::TenantId;
+use actors::time::Timestamp;
+
+use crate::raft::machine::GroupShared;
+
+pub(super) const ROW: &[u8] = b"group-windows";
+
+/// By tenant and rule: the rule's revision, and the end of the window.
+pub type GroupWindows = BTreeMap<(TenantId, String), (u64, Timestamp)>;
+
+/// # Errors
+/// The disk failed or holds damaged bytes.
+pub(crate) fn read(shared: &GroupShared) -> io::Result<GroupWindows> {
+    shared.settle()?;
+    super::rows::read(shared, ROW)
+}

@@ -1,0 +1,81 @@
+//! Hands the catalog's jobs, configurations, rules and disabled tenants to the devices, as one version.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use actors::id::TenantId;
+use actors::shell::supervisor::{StopSignal, TaskError};
+use actors::shell::LivePolicy;
+use tokio::sync::watch;
+
+use crate::catalog::{Definitions, Jobs, Tenants};
+use crate::freshness::{CatalogState, CatalogVersion, Freshness};
+use crate::rules::Library;
+
+pub struct PolicyInstaller {
+    pub tenants: watch::Receiver<Arc<Tenants>>,
+    pub jobs: watch::Receiver<Arc<Jobs>>,
+    pub definitions: watch::Receiver<Arc<Definitions>>,
+    pub freshness: Arc<Freshness>,
+    pub policy: LivePolicy,
+    pub library: Mutex<Library>,
+}
+
+impl PolicyInstaller {
+    /// # Errors
+    /// The node ends.
+    pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
+        let (mut tenants, mut jobs) = (self.tenants.clone(), self.jobs.clone());
+        let (mut definitions, mut state) = (self.definitions.clone(), self.freshness.state_changes());
+        loop {
+            self.install();
+            tokio::select! {
+                () = stop.stopped() => return Ok(()),
+                changed = tenants.changed() => changed?,
+                changed = jobs.changed() => changed?,
+                changed = definitions.changed() => changed?,
+                changed = state.changed() => changed?,
+            }
+        }
+    }
+
+    /// The version that this node has applied; it is installed a moment later.
+    pub fn applied(&self) -> CatalogVersion {
+        let tenants = self.tenants.borrow().version;
+        let jobs = self.jobs.borrow().version;
+        let definitions = self.definitions.borrow().version;
+        CatalogVersion {
+            tenants,
+            jobs,
+            definitions,
+        }
+    }
+
+    pub fn install(&self) {
+        let tenants = self.tenants.borrow().clone();
+        let jobs = self.jobs.borrow().clone();
+        let definitions = self.definitions.borrow().clone();
+        let is_behind = self.freshness.state() != CatalogState::Current;
+        let disabled = tenants.all().filter(|tenant| !tenant.enabled);
+        let disabled: BTreeSet<TenantId> = disabled.map(|tenant| tenant.id).collect();
+
+        let mut standing = jobs.standing();
+        (standing.is_behind, standing.disabled) = (is_behind, disabled.clone());
+        let mut library = self.library.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut book = library.read(&definitions);
+        (book.is_behind, book.disabled) = (is_behind, disabled);
+        for tenant in tenants.all() {
+            book.set_tenant_changed(tenant.id, tenant.updated);
+        }
+
+        let version = CatalogVersion {
+            tenants: tenants.version,
+            jobs: jobs.version,
+            definitions: definitions.version,
+        };
+        self.freshness.install(version, || {
+            self.policy.stand(Arc::new(standing));
+            self.policy.watch(Arc::new(book));
+        });
+    }
+}

@@ -1,0 +1,134 @@
+//! The windows of one group rule that have ended and are not evaluated yet, with the sums of the shards that have
+//! answered. Pure.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use actors::id::ShardId;
+use actors::rules::{GroupWindow, Rule};
+use actors::time::Timestamp;
+
+use crate::api::GroupSums;
+
+/// Windows of one rule that wait for a shard. Beyond that, the oldest ones and the latest are kept.
+const WINDOWS_MAX: usize = 64;
+
+pub struct PendingWindow {
+    pub window: GroupWindow,
+    pub sums: GroupSums,
+    /// Shards whose sums are missing.
+    pub missing: BTreeSet<ShardId>,
+    /// A later window had ended when this one was queued, so devices may have discarded its data.
+    pub is_late: bool,
+}
+
+pub struct WindowQueue {
+    /// Of the rule's definition.
+    pub revision: u64,
+    /// The end of the last evaluated window.
+    pub evaluated: Option<Timestamp>,
+    /// The oldest first.
+    pub pending: VecDeque<PendingWindow>,
+    /// Groups for which an alarm was raised after the sums of a pending window were read.
+    pub raised: BTreeSet<String>,
+}
+
+impl WindowQueue {
+    pub fn new(revision: u64, evaluated: Option<Timestamp>) -> Self {
+        Self {
+            revision,
+            evaluated,
+            pending: VecDeque::new(),
+            raised: BTreeSet::new(),
+        }
+    }
+
+    /// Queues the windows that have ended by `now`. Returns whether any was dropped for lack of room.
+    pub fn extend(&mut self, rule: &Rule, now: Timestamp, shards: u16) -> bool {
+        let latest = GroupWindow::latest(rule, now);
+        let mut newest = self.pending.back().map(|last| last.window.to).or(self.evaluated);
+        if newest == Some(latest.to) {
+            return false;
+        }
+        // Silence is a present state, and a clock that was set back makes the queued windows meaningless.
+        if rule.silent_ms.is_some() || newest > Some(latest.to) {
+            self.pending.clear();
+            newest = None;
+        }
+        let mut next = newest.map_or_else(|| latest.clone(), |end| GroupWindow::after(rule, end));
+        while next.to < latest.to && self.pending.len() < WINDOWS_MAX - 1 {
+            let following = GroupWindow::after(rule, next.to);
+            self.push(std::mem::replace(&mut next, following), shards, true);
+        }
+        let has_dropped = next.to < latest.to || self.pending.len() == WINDOWS_MAX;
+        self.pending.truncate(WINDOWS_MAX - 1);
+        self.push(latest, shards, false);
+        has_dropped
+    }
+
+    fn push(&mut self, window: GroupWindow, shards: u16, is_late: bool) {
+        self.pending.push_back(PendingWindow {
+            window,
+            sums: GroupSums::default(),
+            missing: (0..shards).map(ShardId).collect(),
+            is_late,
+        });
+    }
+
+    /// The oldest window is evaluated.
+    pub fn pop(&mut self) {
+        self.evaluated = self.pending.pop_front().map(|done| done.window.to).or(self.evaluated);
+        if self.pending.is_empty() {
+            self.raised.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WINDOWED: &str = r#"{"per":"tags.site","window":{"tumbling":"10s"},"raise":"avg(body.t) > 50"}"#;
+    const SILENT: &str = r#"{"per":"tags.site","silent":"100s","raise":"share(silent) >= 0.5"}"#;
+
+    /// The ends of the pending windows in seconds, and whether one was dropped.
+    fn queued(queue: &mut WindowQueue, rule: &str, now_secs: u64) -> (Vec<u64>, bool) {
+        let rule = Rule::read("r", 1, rule).unwrap().unwrap();
+        let has_dropped = queue.extend(&rule, Timestamp(now_secs * 1000), 2);
+        let ends = queue.pending.iter().map(|pending| pending.window.to.0 / 1000);
+        (ends.collect(), has_dropped)
+    }
+
+    #[test]
+    fn windows_that_end_during_an_outage_wait_in_order() {
+        let mut queue = WindowQueue::new(1, None);
+        assert_eq!(queued(&mut queue, WINDOWED, 105), (vec![100], false));
+        queue.pop();
+        assert_eq!(queued(&mut queue, WINDOWED, 106), (vec![], false));
+        assert_eq!(queued(&mut queue, WINDOWED, 115), (vec![110], false));
+        assert_eq!(queued(&mut queue, WINDOWED, 135), (vec![110, 120, 130], false));
+        assert_eq!(
+            queued(&mut queue, WINDOWED, 55),
+            (vec![50], false),
+            "the clock was set back"
+        );
+    }
+
+    #[test]
+    fn a_new_leader_continues_after_the_recorded_window_within_the_bound() {
+        let mut queue = WindowQueue::new(1, Some(Timestamp(100_000)));
+        for now in [100_005, 100_015] {
+            let (ends, has_dropped) = queued(&mut queue, WINDOWED, now);
+            assert!(has_dropped);
+            assert_eq!(
+                (ends.len(), ends[0], ends[WINDOWS_MAX - 1]),
+                (WINDOWS_MAX, 110, now - 5)
+            );
+        }
+    }
+
+    #[test]
+    fn silence_is_evaluated_for_the_present_only() {
+        let mut queue = WindowQueue::new(1, Some(Timestamp(100_000)));
+        assert_eq!(queued(&mut queue, SILENT, 205), (vec![200], false));
+    }
+}

@@ -1,0 +1,98 @@
+//! What HTTP answers while this node's catalog is not current (`docs/adr/0070`): 503 in place of anything that a newer
+//! catalog could contradict. Diagnosis stays available.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::dev::ServiceRequest;
+use actix_web::http::header::AUTHORIZATION;
+use actix_web::http::Method;
+use cluster::catalog::access;
+use node_base::backend::Backend;
+use node_base::identity::sas;
+
+use super::auth::Who;
+use super::problem::{Kind, Problem};
+
+/// How often a long-lived response checks the lease.
+const LEASE_POLL: Duration = Duration::from_millis(500);
+
+/// Readable with the tokens that the node knows. They hold no data of devices or tenants.
+const NODE_PATHS: [&str; 5] = [
+    "/metrics",
+    "/api/v1/node",
+    "/api/v1/node/config",
+    "/api/v1/node/log",
+    "/api/v1/node/log/lines",
+];
+/// Likewise, unless the node knows that it is behind: another node can answer then.
+const CLUSTER_PATHS: [&str; 2] = ["/api/v1/cluster", "/api/v1/cluster/history"];
+const SESSION_PATH: &str = "/api/v1/session";
+const FAULT_LEASES_PATH: &str = "/api/v1/chaos/leases";
+
+/// Collections below `/api/v1/` whose items are in the catalog.
+const CATALOG_COLLECTIONS: [&str; 10] = [
+    "artifacts",
+    "configurations",
+    "enrollments",
+    "jobs",
+    "policies",
+    "routes",
+    "rules",
+    "tables",
+    "tenants",
+    "tokens",
+];
+
+pub fn not_current() -> Problem {
+    let detail = "this node's catalog is not current: the node has just started, or reaches no leader of the catalog; \
+                  retry, or use another node";
+    Problem::new(Kind::NotReady, detail)
+}
+
+/// Whether the request diagnoses the node, or renews or ends an injected fault, which may be the cause.
+pub fn is_diagnostic(backend: &dyn Backend, request: &ServiceRequest) -> bool {
+    let is_installed = |id: &str| {
+        let leases = backend.faults().map(|faults| faults.leases()).unwrap_or_default();
+        leases
+            .iter()
+            .any(|lease| Some(lease.id.as_str()) == id.strip_prefix('/'))
+    };
+    match request.path().strip_prefix(FAULT_LEASES_PATH) {
+        Some(id) if request.method() == Method::PUT => is_installed(id),
+        Some(id) => id.is_empty() || is_installed(id),
+        None => {
+            let path = request.path();
+            let is_console = path == SESSION_PATH && !request.headers().contains_key(AUTHORIZATION);
+            let is_of_cluster = (is_console || CLUSTER_PATHS.contains(&path)) && backend.serves_devices();
+            request.method() == Method::GET && (is_of_cluster || NODE_PATHS.contains(&path))
+        }
+    }
+}
+
+/// Whether the request carries a credential that only the catalog can verify.
+pub fn has_catalog_credential(request: &ServiceRequest) -> bool {
+    let value = request.headers().get(AUTHORIZATION);
+    let Some(value) = value.and_then(|value| value.to_str().ok()) else {
+        return false;
+    };
+    let token = value.split_once(' ').map_or("", |(_, token)| token.trim());
+    access::parse(token).is_some() || sas::parse(value).is_some_and(|signature| signature.policy.is_some())
+}
+
+/// Whether a 404 for this path would say that the catalog lacks something.
+pub fn names_catalog_item(path: &str) -> bool {
+    let collection = path.strip_prefix("/api/v1/").and_then(|rest| rest.split_once('/'));
+    collection.is_some_and(|(collection, _)| CATALOG_COLLECTIONS.contains(&collection))
+}
+
+/// Returns when the node could miss the revocation of the credential of a long-lived response.
+pub async fn lease_expired(who: &Who, backend: Arc<dyn Backend>) {
+    if *who == Who::Config {
+        return pending().await;
+    }
+    while backend.caught_up() {
+        tokio::time::sleep(LEASE_POLL).await;
+    }
+}
