@@ -39,6 +39,7 @@ pub const ALL: &[(&str, &str)] = &[
         include_str!("../../drills/membership-under-fire.toml"),
     ),
     ("job-under-fire", include_str!("../../drills/job-under-fire.toml")),
+    ("stale-catalog", include_str!("../../drills/stale-catalog.toml")),
     ("alarms-under-fire", include_str!("../../drills/alarms-under-fire.toml")),
     ("rough-clients", include_str!("../../drills/rough-clients.toml")),
     ("kitchen-sink", include_str!("../../drills/kitchen-sink.toml")),
