@@ -1,6 +1,7 @@
 //! What `node` may ask of the cluster: one handle, plain types, no Raft.
 
 mod alarms;
+mod consumer_lag;
 mod feed;
 mod jobs;
 mod live;
@@ -8,6 +9,8 @@ mod merged;
 mod methods;
 mod search;
 mod status;
+
+pub use consumer_lag::ConsumerLag;
 
 use std::sync::atomic::Ordering;
 use std::sync::Arc;

@@ -37,6 +37,6 @@ mod testing;
 pub mod transport;
 
 pub use address::Address;
-pub use handle::Cluster;
+pub use handle::{Cluster, ConsumerLag};
 pub use node::replicas::own_version;
 pub use router::TraceSource;

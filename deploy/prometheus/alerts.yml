@@ -256,6 +256,27 @@ groups:
           summary: "What {{ $labels.job }} acknowledged in the last {{ $value | humanizeDuration }} is in no backup"
           runbook: docs/operations.md#holdfastbackupold
 
+      - alert: HoldfastConsumerLagGrowing
+        # `max`, because a group's series moves with its coordinator. Routes have their own alerts.
+        expr: |
+          max by (job, tenant, group, topic) (holdfast_consumer_group_lag{group!~"route/.*"}) > 1000
+          and max by (job, tenant, group, topic) (holdfast_consumer_group_lag)
+            > max by (job, tenant, group, topic) (holdfast_consumer_group_lag offset 10m)
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The lag of consumer group {{ $labels.group }} on {{ $labels.topic }} keeps growing"
+          runbook: docs/operations.md#holdfastconsumerlaggrowing
+
+      - alert: HoldfastConsumerLostRecords
+        # The gauge returns to 0 as soon as the group skips to the oldest record.
+        expr: max by (job, tenant, group, topic) (max_over_time(holdfast_consumer_group_expired_records{group!~"route/.*"}[1h])) > 0
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Retention deleted {{ $labels.topic }} records before consumer group {{ $labels.group }} read them"
+          runbook: docs/operations.md#holdfastconsumerlostrecords
+
       - alert: HoldfastRouteStuck
         # The pause between two attempts grows to five minutes.
         expr: |

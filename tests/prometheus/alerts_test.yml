@@ -312,6 +312,37 @@ tests:
               summary: What holdfast acknowledged in the last 7m 0s is in no backup
               runbook: docs/operations.md#holdfastbackupold
 
+  - name: a consumer group falls behind and loses records, while another catches up
+    interval: 1m
+    input_series:
+      - series: 'holdfast_consumer_group_lag{job="holdfast", instance="a", tenant="default", group="billing", topic="telemetry"}'
+        values: '0+500x40'
+      - series: 'holdfast_consumer_group_lag{job="holdfast", instance="a", tenant="default", group="lake", topic="telemetry"}'
+        values: '90000-500x40'
+      - series: 'holdfast_consumer_group_expired_records{job="holdfast", instance="a", tenant="default", group="billing", topic="telemetry"}'
+        values: '0x30 7 0x9'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HoldfastConsumerLagGrowing
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: HoldfastConsumerLagGrowing
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: default, group: billing, topic: telemetry }
+            exp_annotations:
+              summary: The lag of consumer group billing on telemetry keeps growing
+              runbook: docs/operations.md#holdfastconsumerlaggrowing
+      - eval_time: 30m
+        alertname: HoldfastConsumerLostRecords
+        exp_alerts: []
+      - eval_time: 40m
+        alertname: HoldfastConsumerLostRecords
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: default, group: billing, topic: telemetry }
+            exp_annotations:
+              summary: Retention deleted telemetry records before consumer group billing read them
+              runbook: docs/operations.md#holdfastconsumerlostrecords
+
   - name: a route whose destination takes nothing, beside one that only stumbles
     interval: 1m
     input_series:

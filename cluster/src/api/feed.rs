@@ -92,12 +92,24 @@ pub struct FeedCursor {
     pub note: String,
 }
 
+impl FeedCursor {
+    /// A value of `next` that stands for no offset. Commits can replace cursors, but not remove them.
+    pub const UNSET: u64 = u64::MAX;
+}
+
 /// How far a consumer group has come.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedGroup {
     /// When it last told.
     pub at: Timestamp,
     pub cursors: BTreeMap<FeedPart, FeedCursor>,
+}
+
+impl FeedGroup {
+    /// See [`FeedCursor::UNSET`].
+    pub fn remove_unset_cursors(&mut self) {
+        self.cursors.retain(|_, cursor| cursor.next != FeedCursor::UNSET);
+    }
 }
 
 /// A group of the cluster. All that is known of it lies in one shard.

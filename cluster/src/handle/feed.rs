@@ -9,6 +9,7 @@ use actors::ports::CallError;
 use super::Cluster;
 use crate::api::{Doors, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery};
 use crate::feed::WAIT_MAX;
+use crate::fitness::Reason;
 use crate::requests::feed::{ListGroups, MoveGroup, ReadFeed};
 use crate::requests::node::TellDoors;
 use crate::requests::protocol::Refused;
@@ -25,11 +26,18 @@ impl Cluster {
         crate::feed::are_written(&self.running.config, self.level())
     }
 
+    /// Whether this node is current enough to authenticate consumers and serve feeds. If not, they use another node.
+    pub fn serves_readers(&self) -> bool {
+        let fitness = &self.running.peers.fitness;
+        let reasons = [Reason::Isolated, Reason::Removed, Reason::Quarantined];
+        self.caught_up() && !reasons.into_iter().any(|reason| fitness.has(reason))
+    }
+
     /// The next records of a feed: from this node's replica, or from a peer's where none is here. `attempt` counts
     /// failures in a row, so that another peer is asked.
     ///
     /// # Errors
-    /// `NotLeader` or `Unknown`: nobody who has a replica answered; ask again.
+    /// `NotLeader` or `Unknown`: no current replica answered; ask again.
     pub async fn feed(&self, query: FeedQuery, attempt: usize) -> Result<FeedPage, CallError> {
         let node = self.replica_of(query.shard, attempt)?;
         let deadline = Duration::from_millis(query.wait_ms).min(WAIT_MAX) + GRACE;
@@ -123,14 +131,19 @@ impl Cluster {
         futures::future::join_all(asks).await.into_iter().flatten().collect()
     }
 
-    /// A node with a voting replica of the shard: this one, or else one that is connected.
+    /// A node with a voting replica of the shard: this one if it is current, or else a connected one.
+    /// A stale local replica is the last resort.
     ///
     /// # Errors
     /// `NotLeader`: there is none.
     pub(super) fn replica_of(&self, shard: ShardId, attempt: usize) -> Result<NodeId, CallError> {
         let running = &self.running;
         let me = running.me.node;
-        if running.router.handle(shard).is_some_and(|handle| tells(&handle.group)) {
+        let local = running.router.handle(shard).filter(|handle| tells(&handle.group));
+        if local
+            .as_ref()
+            .is_some_and(|handle| running.service.is_current(&handle.group))
+        {
             return Ok(me);
         }
         let catalog = running.catalog.borrow().clone();
@@ -140,8 +153,8 @@ impl Cluster {
             .filter(|node| *node != me && running.peers.is_connected(*node))
             .collect();
         let turn = usize::try_from(me).unwrap_or_default().wrapping_add(attempt);
-        let turns = connected.len().max(1);
+        let peer = connected.get(turn % connected.len().max(1)).copied();
         let unreached = CallError::NotLeader { shard, leader: None };
-        connected.get(turn % turns).copied().ok_or(unreached)
+        peer.or(local.map(|_| me)).ok_or(unreached)
     }
 }

@@ -11,7 +11,7 @@ use super::service::barrier;
 use super::{Request, Service};
 use crate::api::{FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FEED_GROUPS_MAX};
 use crate::feed::{self, FeedChange};
-use crate::raft::group::ProposeError;
+use crate::raft::group::{Group, ProposeError};
 
 /// Waits for something new.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -21,19 +21,41 @@ impl Request for ReadFeed {
     type Answer = FeedPage;
 
     async fn answer(self, service: &Service) -> Result<FeedPage, CallError> {
-        let Self(query) = self;
+        let Self(mut query) = self;
         let handle = service.led(query.shard)?;
         if query.from == FeedFrom::End {
             // Only the leader knows it.
             barrier(&handle).await?;
         }
+        if !service.is_current(&handle.group) {
+            query.wait_ms = 0;
+        }
         let page = feed::page(&handle.group, &query, &service.feeds).await?;
+        // Records are committed, so any replica may return them. Only a current one knows that there are no more.
+        if page.runs.is_empty() && !service.is_current(&handle.group) {
+            let shard = query.shard;
+            return Err(CallError::NotLeader { shard, leader: None });
+        }
         if page.from <= page.upcoming {
             return Ok(page);
         }
         // A replica that is behind, or a leader that has just begun, may not know of it yet.
         barrier(&handle).await?;
         feed::page(&handle.group, &query, &service.feeds).await
+    }
+}
+
+impl Service {
+    /// Whether this node's replica receives new entries: it leads a majority, or is connected to its leader.
+    pub(crate) fn is_current(&self, replica: &Group) -> bool {
+        match replica.role().leader {
+            None => false,
+            Some(leader) if leader == replica.node => replica.leads(),
+            Some(leader) => self
+                .router
+                .transport()
+                .is_some_and(|transport| transport.boot_of(leader).is_some()),
+        }
     }
 }
 
@@ -95,13 +117,17 @@ impl Request for ListGroups {
         let handle = service.led(shard)?;
         barrier(&handle).await?;
         let shared = &handle.group.shared;
-        Ok(GroupsTold(match name {
+        let mut groups: Vec<_> = match name {
             None => shared.feed_groups(tenant),
             Some(name) => {
                 let key = FeedGroupKey { tenant, name };
                 let group = shared.feed_group(&key);
                 group.map(|group| (key, group)).into_iter().collect()
             }
-        }))
+        };
+        for (_, group) in &mut groups {
+            group.remove_unset_cursors();
+        }
+        Ok(GroupsTold(groups))
     }
 }

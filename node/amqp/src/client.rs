@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use actors::id::{DeviceId, TenantId};
-use actors::time::Timestamp;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use node_base::clock::now;
-use node_base::readers::Reader as Signed;
+use node_base::access::operation::Operation;
+use node_base::readers::ConnectionPermit;
 use tokio::sync::mpsc;
 
+use super::access::Grant;
 use super::address::{self, Address, Part};
 use super::connection::Shared;
 use super::device::mqtt::Way;
@@ -29,8 +29,7 @@ pub const FRAME_BYTES_MAX: u32 = 64 << 10;
 const SESSIONS_MAX: usize = 64;
 const STRANGERS_SESSIONS_MAX: usize = 4;
 const STRANGERS_LINKS_MAX: usize = 8;
-/// Tokens that one connection may show at a time, and devices that it may speak for.
-const GRANTS_MAX: usize = 64;
+/// Devices that one connection may speak for.
 pub const DEVICES_MAX: usize = 1_000;
 /// Whoever is silent for twice as long is let go.
 pub const IDLE_MS: u32 = 120_000;
@@ -42,7 +41,7 @@ pub enum Use {
     /// … and hears answers, at this address of its own.
     Hears(Desk, Option<String>),
     Events(Box<Reading>),
-    ToDevices,
+    ToDevices(TenantId),
     Feedback(Box<Outcomes>),
     Device(String, Part),
 }
@@ -65,7 +64,11 @@ pub enum Note {
         found: Result<Use, Error>,
     },
     /// Records for a reader.
-    Read { at: At, serial: u64, page: Page },
+    Read {
+        at: At,
+        serial: u64,
+        page: Result<Page, Error>,
+    },
     /// Whether a reader still has its partition.
     Looked { at: At, serial: u64, has_it: bool },
     /// What became of a client's message.
@@ -86,25 +89,19 @@ pub enum Note {
     Outcomes { at: At, told: super::feedback::Told },
 }
 
-/// A token that was shown and is good.
-pub struct Grant {
-    pub signed: Signed,
-    /// Below which addresses it counts; empty: all.
-    pub path: String,
-    pub expires: Option<Timestamp>,
-}
-
 pub struct Client {
     pub shared: Rc<Shared>,
     pub way: Way,
     pub hostname: String,
-    is_open: bool,
+    pub is_open: bool,
     /// Bytes of a frame that the client takes.
     frame_bytes: usize,
     /// How often it wants to hear of us.
     pub beat_ms: Option<u32>,
     pub sessions: BTreeMap<u16, Session<Use>>,
     pub grants: Vec<Grant>,
+    /// One for each tenant whose token the connection has shown.
+    pub permits: BTreeMap<TenantId, ConnectionPermit>,
     pub devices: BTreeMap<String, Device>,
     pub notes: FuturesUnordered<LocalBoxFuture<'static, Note>>,
     pub output: Vec<u8>,
@@ -129,6 +126,7 @@ impl Client {
             beat_ms: None,
             sessions: BTreeMap::new(),
             grants: Vec::new(),
+            permits: BTreeMap::new(),
             devices: BTreeMap::new(),
             notes: FuturesUnordered::new(),
             output: Vec::new(),
@@ -324,9 +322,13 @@ impl Client {
             (Address::Partition { .. } | Address::Hub(_), _) => {
                 refused("nobody writes but devices; read /ConsumerGroups/$Default/Partitions/0")
             }
-            (Address::ToDevices, false) => Some(self.may_write(path).map(|_| Use::ToDevices)),
-            (Address::Feedback, true) => match self.may_write(path) {
-                Ok(tenant) => {
+            (Address::ToDevices, false) => {
+                let reader = self.authorize(path, Operation::SendMessage);
+                Some(reader.map(|reader| Use::ToDevices(reader.tenant)))
+            }
+            (Address::Feedback, true) => match self.authorize(path, Operation::ConsumeFeedback) {
+                Ok(reader) => {
+                    let tenant = reader.tenant;
                     self.find_feedback((channel, attach), tenant);
                     None
                 }
@@ -365,56 +367,6 @@ impl Client {
         }
     }
 
-    /// Who shows a token that is good for this address.
-    ///
-    /// # Errors
-    /// Nobody does.
-    pub fn signed(&self, path: &str) -> Result<&Signed, Error> {
-        let path = path
-            .split_once("://")
-            .map_or(path, |(_, rest)| rest.split_once('/').map_or("", |(_, path)| path));
-        let path = path.trim_matches('/').to_ascii_lowercase();
-        let covers = |grant: &&Grant| {
-            let rest = path.strip_prefix(&grant.path);
-            rest.is_some_and(|rest| grant.path.is_empty() || rest.is_empty() || rest.starts_with('/'))
-        };
-        let found = self.grants.iter().rev().find(covers).map(|grant| &grant.signed);
-        found.ok_or_else(|| {
-            Error::new(
-                "amqp:unauthorized-access",
-                "show a token for this address at $cbs first",
-            )
-        })
-    }
-
-    pub fn grant(&mut self, grant: Grant) -> Result<(), String> {
-        self.grants.retain(|known| known.path != grant.path);
-        if self.grants.len() >= GRANTS_MAX {
-            return Err("one connection shows fewer tokens".to_owned());
-        }
-        self.grants.push(grant);
-        Ok(())
-    }
-
-    /// Forgets tokens that do not count any more, and ends the links that stood on them.
-    pub fn check_grants(&mut self) {
-        let (door, now) = (self.shared.door.clone(), now());
-        let count = self.grants.len();
-        self.grants
-            .retain(|grant| grant.expires.is_none_or(|at| at > now) && door.lasts(&grant.signed));
-        if self.grants.len() == count {
-            return;
-        }
-        let needs_one = |what: &Use| matches!(what, Use::Events(_) | Use::ToDevices | Use::Feedback(_));
-        let is_lost = |link: &Link<Use>| needs_one(&link.what) && self.signed(&link.address).is_err();
-        let lost = self.links().filter(|(_, link)| is_lost(link));
-        let lost: Vec<At> = lost.map(|(at, _)| at).collect();
-        for at in lost {
-            let why = "the token has expired, or was revoked";
-            self.end_link(at, Error::new("amqp:unauthorized-access", why));
-        }
-    }
-
     fn delivered(&mut self, channel: u16, delivery: Delivery) {
         let at = (channel, delivery.handle);
         let mut messages = match Message::read_all(delivery.format, &delivery.bytes) {
@@ -446,7 +398,10 @@ impl Client {
                 self.done(at, which, Ok(()));
                 self.asked(channel, desk, message);
             }
-            Use::ToDevices => self.send_to_device(at, which, message),
+            Use::ToDevices(_) => {
+                let address = link.address.clone();
+                self.send_to_device((at, &address), which, message);
+            }
             Use::Device(device, part) => {
                 let (device, part) = (device.clone(), *part);
                 self.take_from_device((&device, part), (at, which), message);
@@ -483,10 +438,10 @@ impl Client {
     }
 
     fn let_go(&mut self, link: Link<Use>) {
-        if let Use::Device(device, part) = link.what {
-            if link.receives {
-                self.unsubscribe(&device, part);
-            }
+        match link.what {
+            Use::Device(device, part) if link.receives => self.unsubscribe(&device, part),
+            Use::Events(reading) => reading.release(self.shared.backend.clone()),
+            _ => {}
         }
     }
 
@@ -516,6 +471,10 @@ impl Client {
     }
 
     pub fn noted(&mut self, note: Note) {
+        if matches!(note, Note::Read { .. } | Note::Outcomes { .. }) {
+            // The read may have waited for records since the last check.
+            self.revalidate_grants();
+        }
         match note {
             Note::Found { channel, attach, found } => self.found(channel, &attach, found),
             Note::Read { at, serial, page } => self.take_page(at, serial, page),
@@ -544,16 +503,6 @@ impl Client {
         let link = session.and_then(|session| session.end_link(&mut self.output, handle, Some(error)));
         if let Some(link) = link {
             self.let_go(link);
-        }
-    }
-
-    /// The tenant of who may write messages.
-    fn may_write(&self, path: &str) -> Result<TenantId, Error> {
-        let signed = self.signed(path)?;
-        let needed = node_base::access::permission::Permission::MessagesWrite;
-        match signed.needs(needed) {
-            Ok(()) => Ok(signed.tenant),
-            Err(refused) => Err(Error::new("amqp:unauthorized-access", refused.to_string())),
         }
     }
 }

@@ -10,14 +10,17 @@ use futures::StreamExt as _;
 use node_base::audit::Desk;
 use node_base::backend::Backend;
 use node_base::pipe::Pipes;
-use node_base::readers::{Door, Reader as Signed};
+use node_base::readers::{Door, Reader as Signed, Refused};
+use node_base::tenant_pool::TenantPool;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::{mpsc, Semaphore};
+use tokio::sync::mpsc;
 use tokio::time::{timeout, Instant};
 
-use super::client::{Client, Grant, FRAME_BYTES_MAX, IDLE_MS};
+use super::access::Grant;
+use super::client::{Client, FRAME_BYTES_MAX, IDLE_MS};
 use super::device::mqtt::Way;
-use super::sasl::{self, Said};
+use super::device::FromDevice;
+use super::sasl::{self, Outcome, Said};
 use super::wire::frame::{PLAIN, SASL};
 use super::wire::performative::Error;
 use super::wire::{Frame, Kind, Malformed, HEADER};
@@ -32,7 +35,7 @@ const ALL_HELD_BYTES_MAX: usize = 128 << 20;
 /// For a client to take what is written.
 const SLOW: Duration = Duration::from_secs(30);
 /// How often it is looked whether tokens still count.
-const LOOK: Duration = Duration::from_secs(5);
+const LOOK: Duration = Duration::from_secs(2);
 /// A wrong password is answered so late.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 
@@ -43,7 +46,9 @@ pub struct Shared {
     pub desk: Arc<Desk>,
     pub pipes: Arc<dyn Pipes>,
     /// Partitions that are read at a time.
-    pub readers: Arc<Semaphore>,
+    pub readers: TenantPool,
+    /// Connections of back ends.
+    pub connections: TenantPool,
     /// Bytes that are kept of what clients have sent.
     pub held_bytes: Cell<usize>,
 }
@@ -72,7 +77,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> Result<(), Ended> {
     let mut input = Vec::new();
     let signed = timeout(SIGN_IN, begin(&shared, &mut stream, &mut input)).await??;
-    let (told, mut from_devices) = mpsc::unbounded_channel();
+    let (told, from_devices) = mpsc::unbounded_channel();
     let mut client = Client::new(shared, way, told);
     match signed {
         In::Later => {}
@@ -85,7 +90,19 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             client.note_refusal();
             return Ok(());
         }
+        In::Unavailable => return Ok(()),
     }
+    let ended = exchange(&mut client, stream, input, from_devices).await;
+    client.release_partitions();
+    ended
+}
+
+async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
+    client: &mut Client,
+    mut stream: S,
+    mut input: Vec<u8>,
+    mut from_devices: mpsc::UnboundedReceiver<FromDevice>,
+) -> Result<(), Ended> {
     let (mut heard, mut beat, mut look) = (Instant::now(), Instant::now(), Instant::now() + LOOK);
     let known_by = Instant::now() + SIGN_IN;
     let mut held = Held::of(&client.shared);
@@ -97,6 +114,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
                 return Err(error.into());
             }
         }
+        client.admit_tenants().await;
         client.pump();
         if !client.output.is_empty() {
             timeout(SLOW, write(&mut stream, &mut client.output)).await??;
@@ -131,7 +149,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
                 }
                 if look <= now {
                     look = now + LOOK;
-                    client.check_grants();
+                    client.revalidate_grants();
                     if now >= known_by && !client.is_known() {
                         client.close(Error::new("amqp:unauthorized-access", "no valid token was shown in time"));
                     }
@@ -189,6 +207,8 @@ enum In {
     Later,
     As(Box<Signed>),
     Refused,
+    /// This node cannot check credentials at present.
+    Unavailable,
 }
 
 async fn begin<S: AsyncRead + AsyncWrite + Unpin>(
@@ -199,7 +219,7 @@ async fn begin<S: AsyncRead + AsyncWrite + Unpin>(
     let mut signed = In::Later;
     if header(stream, input).await? == SASL {
         signed = sign_in(shared, stream, input).await?;
-        if matches!(signed, In::Refused) {
+        if matches!(signed, In::Refused | In::Unavailable) {
             return Ok(signed);
         }
         if header(stream, input).await? != PLAIN {
@@ -257,28 +277,33 @@ async fn sign_in<S: AsyncRead + AsyncWrite + Unpin>(
         Said::Nothing => In::Later,
         Said::Unknown => In::Refused,
         Said::Plain(plain, host) => match by_password(shared, &plain, host.as_deref()) {
-            Some(signed) => In::As(signed.into()),
-            None => {
+            Some(Ok(signed)) => In::As(signed.into()),
+            Some(Err(Refused::Unavailable)) => In::Unavailable,
+            Some(Err(_)) | None => {
                 tokio::time::sleep(REFUSAL_PAUSE).await;
                 In::Refused
             }
         },
     };
-    let is_in = !matches!(signed, In::Refused);
-    Frame::put(&mut out, Kind::Sasl, 0, |out| sasl::outcome(out, is_in));
+    let outcome = match signed {
+        In::Later | In::As(_) => Outcome::Ok,
+        In::Refused => Outcome::AuthenticationFailed,
+        In::Unavailable => Outcome::TransientError,
+    };
+    Frame::put(&mut out, Kind::Sasl, 0, |out| sasl::outcome(out, outcome));
     write(stream, &mut out).await?;
     Ok(signed)
 }
 
-/// With a token of the cluster, or with a shared access policy and its key.
-fn by_password(shared: &Shared, plain: &[u8], host: Option<&str>) -> Option<Signed> {
+/// With a token of the cluster, or with a shared access policy and its key. `None`: the message is malformed.
+fn by_password(shared: &Shared, plain: &[u8], host: Option<&str>) -> Option<Result<Signed, Refused>> {
     let mut parts = plain.splitn(3, |byte| *byte == 0).skip(1);
     let mut text = || parts.next().and_then(|part| std::str::from_utf8(part).ok());
     let (user, password) = (text()?, text()?);
     if shared.door.is_token(password) {
-        return shared.door.let_in(user, password).ok();
+        return Some(shared.door.let_in(user, password));
     }
     let host = host.unwrap_or_default();
     let string = format!("HostName={host};SharedAccessKeyName={user};SharedAccessKey={password}");
-    shared.door.let_in("$ConnectionString", &string).ok()
+    Some(shared.door.let_in("$ConnectionString", &string))
 }

@@ -1,11 +1,14 @@
 //! The two nodes that answer questions: `$cbs` takes tokens, `$management` says what event hubs there are.
 
 use cluster::audit::{Kind, CLUSTER};
+use node_base::access::operation::Operation;
 use node_base::audit::Told;
 use node_base::clock::now;
 use node_base::identity::sas;
+use node_base::readers::Refused;
 
-use super::client::{status, Client, Desk, Grant, Note};
+use super::access::{self, Grant};
+use super::client::{status, Client, Desk, Note};
 use super::events::hub::{self, Question};
 use super::wire::performative::Error;
 use super::wire::{Body, Message, Value};
@@ -45,27 +48,32 @@ impl Client {
         }
         let (code, why) = match self.judge(&told, signature) {
             Ok(()) => (200, "OK".to_owned()),
-            Err(why) => {
+            Err(Refused::Denied(why)) => {
                 self.note_refusal();
                 (401, why)
             }
+            // SDKs report every error status of `$cbs` as an authentication failure, and reconnect after a close.
+            Err(retryable) => return self.close(access::error(&retryable)),
         };
         let answer = status(&question, code, &why, Value::Null);
         self.answer(channel, (Desk::Cbs, reply_to.as_deref()), answer);
     }
 
-    fn judge(&mut self, told: &str, signature: Option<sas::Token>) -> Result<(), String> {
+    fn judge(&mut self, told: &str, signature: Option<sas::Token>) -> Result<(), Refused> {
         let door = self.shared.door.clone();
         let (signed, path, expires) = match signature {
             Some(token) => {
-                let signed = door.let_in_signed(&token).map_err(|refused| refused.to_string())?;
+                let signed = door.let_in_signed(&token)?;
                 (signed, below(&token.resource), Some(token.expires_at))
             }
             None if door.is_token(told) => {
-                let signed = door.let_in("", told).map_err(|refused| refused.to_string())?;
+                let signed = door.let_in("", told)?;
                 (signed, String::new(), None)
             }
-            None => return Err("that is neither a shared access signature nor a token of this cluster".to_owned()),
+            None => {
+                let why = "that is neither a shared access signature nor a token of this cluster";
+                return Err(Refused::Denied(why.to_owned()));
+            }
         };
         self.grant(Grant { signed, path, expires })
     }
@@ -87,8 +95,9 @@ impl Client {
         let reply_to = question.properties.reply_to.clone();
         let name = asked("name");
         // Some show a token for this desk alone.
-        let tenant = match self.signed(&format!("{name}/$management")) {
+        let tenant = match self.authorize(&format!("{name}/$management"), Operation::ReadFeed) {
             Ok(signed) => signed.tenant,
+            Err(error) if error.condition == access::SERVER_BUSY => return self.close(error),
             Err(error) => {
                 let answer = status(&question, 401, &error.description, Value::Null);
                 return self.answer(channel, (Desk::Management, reply_to.as_deref()), answer);

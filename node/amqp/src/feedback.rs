@@ -10,6 +10,7 @@ use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::ports::CallError;
 use cluster::api::{FeedCursor, FeedFrom, FeedGroupKey, FeedQuery, FeedbackRow};
 use futures::future::{join_all, select_all};
+use node_base::access::internal_group::FEEDBACK;
 use node_base::backend::Backend;
 use node_base::stamp;
 use serde_json::json;
@@ -18,7 +19,6 @@ use super::client::{At, Client, Note, Use};
 use super::wire::performative::{Error, ACCEPTED};
 use super::wire::{Attach, Body, Message, Properties, Value};
 
-const GROUP: &str = "eventhub/$feedback";
 const CONTENT_TYPE: &str = "application/vnd.microsoft.iothub.feedback.json";
 /// Of records that are looked through at a time, of one shard.
 const PAGE_BYTES: u64 = 64 << 10;
@@ -27,7 +27,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub struct Outcomes {
-    tenant: TenantId,
+    pub tenant: TenantId,
     /// The record of each shard that comes next.
     next: BTreeMap<ShardId, u64>,
     /// Sent, and not answered: whoever comes next goes on before it.
@@ -44,7 +44,7 @@ pub struct Told {
 fn group(tenant: TenantId) -> FeedGroupKey {
     FeedGroupKey {
         tenant,
-        name: GROUP.to_owned(),
+        name: FEEDBACK.to_owned(),
     }
 }
 

@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // clients live in real time
 
+mod access;
 mod address;
 mod client;
 mod connection;

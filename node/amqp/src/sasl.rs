@@ -43,8 +43,15 @@ pub fn init(body: &[u8]) -> Result<Said, Malformed> {
     })
 }
 
-pub fn outcome(out: &mut Vec<u8>, is_in: bool) {
-    described(OUTCOME, vec![Value::Ubyte(u8::from(!is_in))]).write(out);
+#[derive(Clone, Copy, Debug)]
+pub enum Outcome {
+    Ok = 0,
+    AuthenticationFailed = 1,
+    TransientError = 4,
+}
+
+pub fn outcome(out: &mut Vec<u8>, outcome: Outcome) {
+    described(OUTCOME, vec![Value::Ubyte(outcome as u8)]).write(out);
 }
 
 #[cfg(test)]

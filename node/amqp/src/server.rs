@@ -12,6 +12,7 @@ use node_base::audit::Desk;
 use node_base::observe::metrics::names;
 use node_base::pipe::{Pipe, Pipes};
 use node_base::readers::Door;
+use node_base::tenant_pool::TenantPool;
 use node_base::tls::{Handshake, Listener, ServerTls};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -88,7 +89,8 @@ impl AmqpServer {
                 door: config.door,
                 desk: config.desk,
                 pipes: config.pipes,
-                readers: Arc::new(Semaphore::new(READERS_MAX)),
+                readers: TenantPool::new(READERS_MAX),
+                connections: TenantPool::new(CONNECTIONS_MAX),
                 held_bytes: Cell::new(0),
             });
             let places = Rc::new(Places {

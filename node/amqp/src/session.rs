@@ -170,7 +170,7 @@ impl<T> Session<T> {
             target: attach.target.clone(),
             delivery_count: attach.receives.then_some(0),
             message_bytes_max: (!attach.receives).then_some(MESSAGE_BYTES_MAX as u64),
-            properties: Value::Null,
+            ..Attach::default()
         };
         self.put(out, Performative::Attach(Box::new(answer)));
         let mut link = Link::new(attach, what);

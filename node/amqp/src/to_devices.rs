@@ -6,6 +6,7 @@ use actors::audit::By;
 use actors::device::{Answer, Command, Message as ToDevice};
 use actors::id::DeviceKey;
 use actors::ports::CallError;
+use node_base::access::operation::Operation;
 use node_base::clock::now;
 
 use super::address::{self, Address, Part};
@@ -30,18 +31,21 @@ impl Client {
         }
     }
 
-    pub fn send_to_device(&mut self, at: At, (id, settled): (u32, bool), message: Message) {
-        let prepared = self.signed("messages/devicebound").map(|signed| signed.tenant);
-        let prepared = prepared.and_then(|tenant| {
+    pub fn send_to_device(&mut self, (at, address): (At, &str), (id, settled): (u32, bool), message: Message) {
+        let prepared = self.authorize(address, Operation::SendMessage).and_then(|reader| {
             let (device, command) = prepare(message)?;
-            Ok((DeviceKey::new(tenant, super::client::device_id(&device)?), command))
+            let device = DeviceKey::new(reader.tenant, super::client::device_id(&device)?);
+            Ok((reader.who(), device, command))
         });
-        let (device, command) = match prepared {
+        let (who, device, command) = match prepared {
             Ok(prepared) => prepared,
             Err(error) => return self.done(at, (id, settled), Err(error)),
         };
         let command = Command::Audited {
-            by: Box::new(self.by("AMQP /messages/devicebound")),
+            by: Box::new(By {
+                who,
+                ..self.by("AMQP /messages/devicebound")
+            }),
             command: Box::new(command),
         };
         let backend = self.shared.backend.clone();

@@ -22,7 +22,7 @@ use cluster::catalog::jobs::{JobKey, Tally};
 use cluster::catalog::{Access, Catalog, Definitions, Jobs, Tenants};
 use cluster::faults::Faults;
 use cluster::fitness::Unfit;
-use cluster::quota::{Meter, Use};
+use cluster::quota::{ConnectionSlot, Meter, Use};
 use cluster::requests::protocol::{Ask, AskResult, Refused};
 use cluster::Cluster;
 use futures::future::{BoxFuture, LocalBoxFuture};
@@ -152,6 +152,10 @@ pub trait Backend: Send + Sync + 'static {
     fn shares(&self, _query: ShareQuery, _deadline: Duration) -> LocalBoxFuture<'_, Result<SharePage, CallError>> {
         Box::pin(std::future::ready(Ok(SharePage::default())))
     }
+    /// Whether this node is current enough to authenticate consumers and serve feeds.
+    fn serves_readers(&self) -> bool {
+        self.caught_up()
+    }
     /// Whether there are feeds.
     fn has_feeds(&self) -> bool {
         false
@@ -204,6 +208,10 @@ pub trait Backend: Send + Sync + 'static {
     /// Counts what the tenant uses of this node, and holds it to its rate.
     fn meter(&self, _tenant: TenantId) -> Arc<Meter> {
         Arc::new(Meter::new(std::time::Instant::now()))
+    }
+    /// Counts one connection against the tenant's quota; `None`: the quota is used up.
+    fn connection_slot(&self, tenant: TenantId) -> BoxFuture<'_, Option<ConnectionSlot>> {
+        Box::pin(std::future::ready(Some(self.meter(tenant).acquire())))
     }
     /// What each tenant uses of all nodes.
     fn uses(&self) -> LocalBoxFuture<'_, BTreeMap<TenantId, Use>> {
@@ -278,6 +286,10 @@ impl Backend for KeyWrapping {
 
     fn alarms(&self, query: AlarmQuery, deadline: Duration) -> LocalBoxFuture<'_, Result<AlarmPage, CallError>> {
         Box::pin(self.0.alarms(query, deadline))
+    }
+
+    fn serves_readers(&self) -> bool {
+        self.0.serves_readers()
     }
 
     fn has_feeds(&self) -> bool {
@@ -500,6 +512,11 @@ impl Backend for KeyWrapping {
 
     fn meter(&self, tenant: TenantId) -> Arc<Meter> {
         self.0.quotas().meter(tenant)
+    }
+
+    fn connection_slot(&self, tenant: TenantId) -> BoxFuture<'_, Option<ConnectionSlot>> {
+        let quotas = self.0.quotas();
+        Box::pin(async move { quotas.connection_slot(tenant).await })
     }
 
     fn uses(&self) -> LocalBoxFuture<'_, BTreeMap<TenantId, Use>> {

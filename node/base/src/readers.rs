@@ -11,15 +11,18 @@ use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::catalog::access::{hash, parse};
+use cluster::quota::{ConnectionSlot, Counted};
 use subtle::ConstantTimeEq as _;
 
-use crate::access::permission::{Permission, Permissions, Role};
+use crate::access::operation::Operation;
+use crate::access::permission::{Permissions, Role};
 use crate::access::{of_token, right};
 use crate::backend::Backend;
 use crate::clock::now;
 use crate::identity::policy::{self, Vouched};
 use crate::identity::sas::Token;
 use crate::identity::Hub;
+use crate::tenant_pool::{TenantPool, TenantSlot};
 
 const CONNECTION_STRING: &str = "$ConnectionString";
 /// What every token begins with, also one that was copied in part.
@@ -34,14 +37,17 @@ pub struct Reader {
 }
 
 impl Reader {
+    /// Looks the operation up in the permission table.
+    ///
     /// # Errors
-    /// Names the permission that is lacking.
-    pub fn needs(&self, needed: Permission) -> Result<(), Refused> {
-        match self.permissions.has(needed) {
+    /// Names the missing permission.
+    pub fn authorize(&self, operation: Operation) -> Result<(), Refused> {
+        match self.permissions.has(operation.permission()) {
             true => Ok(()),
             false => Err(refused(format!(
-                "this needs the permission {}, which is not given",
-                needed.name()
+                "the token needs the permission {} to {}",
+                operation.permission().name(),
+                operation.name()
             ))),
         }
     }
@@ -67,13 +73,29 @@ enum By {
     Policy(Vouched),
 }
 
-/// Why nobody is let in; told to who asks.
+/// Why a client is refused or disconnected. The client may see the text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Refused(String);
+pub enum Refused {
+    /// Retryable. Never report it as an authentication failure: many clients treat those as fatal.
+    #[error("the node is starting or out of contact with the cluster; try again, or use another node")]
+    Unavailable,
+    /// Retryable.
+    #[error("the tenant has reached its connection quota, or its share of this node's connections")]
+    TooManyConnections,
+    /// The credentials are invalid or lack a permission.
+    #[error("{0}")]
+    Denied(String),
+}
 
 fn refused(why: impl Into<String>) -> Refused {
-    Refused(why.into())
+    Refused::Denied(why.into())
+}
+
+/// Counts a connection against its tenant's quota and share until it is dropped.
+#[derive(Debug)]
+pub struct ConnectionPermit {
+    _share: TenantSlot,
+    _quota: ConnectionSlot,
 }
 
 /// Judges who signs in.
@@ -110,7 +132,7 @@ impl Door {
     /// Says why.
     pub fn let_in(&self, user: &str, password: &str) -> Result<Reader, Refused> {
         let password = password.trim();
-        self.check_caught_up()?;
+        self.check_available()?;
         let reader = match user == CONNECTION_STRING {
             true => self.by_policy(password)?,
             false => self.by_token(user, password)?,
@@ -123,7 +145,7 @@ impl Door {
     /// # Errors
     /// Says why.
     pub fn let_in_signed(&self, token: &Token) -> Result<Reader, Refused> {
-        self.check_caught_up()?;
+        self.check_available()?;
         let host = token
             .resource
             .split_once("://")
@@ -140,21 +162,51 @@ impl Door {
         self.check(reader)
     }
 
-    fn check_caught_up(&self) -> Result<(), Refused> {
-        match self.backend.caught_up() {
+    /// # Errors
+    /// `Unavailable`: this node is starting, has a stale catalog, or is isolated.
+    pub fn check_available(&self) -> Result<(), Refused> {
+        match self.backend.serves_readers() {
             true => Ok(()),
-            false => Err(refused(
-                "the node has just started and does not know yet which tokens count",
-            )),
+            false => Err(Refused::Unavailable),
         }
     }
 
+    /// Whether node-wide bounds are shared between tenants.
+    pub fn is_multi_tenant(&self) -> bool {
+        self.backend.tenants().borrow().all().nth(1).is_some()
+    }
+
+    /// Counts an authenticated connection; `pool` holds the protocol's connections on this node.
+    ///
+    /// # Errors
+    /// `TooManyConnections`.
+    pub async fn admit(&self, tenant: TenantId, pool: &TenantPool) -> Result<ConnectionPermit, Refused> {
+        let share = pool.try_acquire(tenant, self.is_multi_tenant());
+        let share = share.ok_or(Refused::TooManyConnections)?;
+        let Some(quota) = self.backend.connection_slot(tenant).await else {
+            self.backend.meter(tenant).refused(Counted::Connections);
+            return Err(Refused::TooManyConnections);
+        };
+        Ok(ConnectionPermit {
+            _share: share,
+            _quota: quota,
+        })
+    }
+
     fn check(&self, reader: Reader) -> Result<Reader, Refused> {
-        reader.needs(Permission::DevicesRead)?;
-        if !self.backend.tenants().borrow().is_enabled(reader.tenant) {
-            return Err(refused("the tenant is disabled"));
+        // A token that permits neither has no use on these protocols.
+        if reader.authorize(Operation::SendMessage).is_err() {
+            reader.authorize(Operation::ReadFeed)?;
         }
+        self.check_enabled(reader.tenant)?;
         Ok(reader)
+    }
+
+    fn check_enabled(&self, tenant: TenantId) -> Result<(), Refused> {
+        match self.backend.tenants().borrow().is_enabled(tenant) {
+            true => Ok(()),
+            false => Err(refused("the tenant is disabled")),
+        }
     }
 
     fn by_token(&self, user: &str, password: &str) -> Result<Reader, Refused> {
@@ -249,8 +301,12 @@ impl Door {
         })
     }
 
-    /// Whether what somebody came in with still counts.
-    pub fn lasts(&self, reader: &Reader) -> bool {
+    /// Whether an open connection may continue. Protocols call it periodically, and before they deliver records.
+    ///
+    /// # Errors
+    /// `Unavailable`, or `Denied`: the credentials were revoked or have expired, or the tenant is disabled.
+    pub fn revalidate(&self, reader: &Reader) -> Result<(), Refused> {
+        self.check_available()?;
         let access = self.backend.access();
         let is_good = match &reader.by {
             By::Config(known) => {
@@ -261,6 +317,9 @@ impl Door {
             By::Token { id, expires } => *expires > now() && access.borrow().tokens.contains_key(id),
             By::Policy(vouched) => vouched.lasts(&access.borrow(), reader.tenant),
         };
-        is_good && self.backend.tenants().borrow().is_enabled(reader.tenant)
+        match is_good {
+            true => self.check_enabled(reader.tenant),
+            false => Err(refused("the token was revoked or has expired")),
+        }
     }
 }

@@ -11,12 +11,16 @@ use actors::wire::duration;
 use cluster::api::{
     FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, GROUP_NAME_BYTES_MAX,
 };
+use cluster::catalog::DefinitionKind;
 use futures::future::try_join_all;
+use node_base::access::internal_group;
+use node_base::readers::Refused;
 use node_base::stamp;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
+use super::auth;
 use super::body::{Body, JSON};
 use super::context::{params, Context};
 use super::problem::{Ask, Kind, Problem};
@@ -117,7 +121,18 @@ pub async fn read(context: Context, path: web::Path<(String, String)>) -> Result
         None => Duration::ZERO,
         Some(text) => duration::parse(text).map_err(|_| bad_param("wait", text, "a duration such as 20s"))?,
     };
-    let page = ask(&context, (topic, shard), from, PAGE_BYTES, wait.min(WAIT_MAX)).await?;
+    let backend = &context.app.backend;
+    if !backend.serves_readers() {
+        return Err(Problem::new(Kind::NotReady, Refused::Unavailable.to_string()));
+    }
+    let page = tokio::select! {
+        biased;
+        () = auth::ended(context.principal.who.clone(), backend.access(), backend.tenants()) => {
+            let detail = "the token was revoked or expired, or its tenant was disabled, during the request";
+            return Err(Problem::new(Kind::Unauthenticated, detail));
+        }
+        page = ask(&context, (topic, shard), from, PAGE_BYTES, wait.min(WAIT_MAX)) => page?,
+    };
     let missed = matches!(from, FeedFrom::Number(from) if from < page.oldest);
     if page.from > page.upcoming {
         let detail = format!(
@@ -272,6 +287,14 @@ pub struct CursorsGiven {
 pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
     let given: CursorsGiven = body.object(&[JSON])?;
     let key = key(&context, name.into_inner())?;
+    if internal_group::is_reserved(&key.name) {
+        // Operators may reset an internal group. Only its route, subscription or link creates it.
+        let known = context.app.backend.feed_group(key.clone(), context.left());
+        if context.finish(known, Ask::Read).await?.is_none() {
+            let detail = "the name is reserved for routes, MQTT subscriptions and Event Hubs readers, and none uses it";
+            return Err(Problem::new(Kind::GroupNotFound, detail));
+        }
+    }
     let mut cursors: BTreeMap<FeedPart, FeedCursor> = BTreeMap::new();
     let mut set = |part, next| {
         cursors.insert(
@@ -335,9 +358,16 @@ pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -
 
 #[utoipa::path(delete, path = "/api/v1/groups/{name}", tag = "feeds", operation_id = "deleteConsumerGroup",
     params(("name" = String, Path, description = "As its members call it")),
-    responses((status = 204, description = "It is forgotten how far it had come"), (status = 404, description = "Nobody has heard of it")))]
+    responses((status = 204, description = "It is forgotten how far it had come"), (status = 409, description = "A route uses it"), (status = 404, description = "Nobody has heard of it")))]
 pub async fn delete_group(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
     let (key, _) = find(&context, name.into_inner()).await?;
+    if let Some(route) = key.name.strip_prefix(internal_group::ROUTE) {
+        let definition = (key.tenant, DefinitionKind::Route, route.to_owned());
+        if context.app.backend.definitions().get(&definition).is_some() {
+            let detail = "the group holds the offsets of a route; reset the group, or delete the route";
+            return Err(Problem::new(Kind::ClusterConflict, detail));
+        }
+    }
     let forgotten = context.app.backend.move_group(key, None, context.left()).await;
     forgotten
         .map(drop)

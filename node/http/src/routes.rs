@@ -6,7 +6,8 @@ use actix_web::dev::ServiceRequest;
 use actix_web::http::Method;
 use actix_web::middleware::{from_fn, Next};
 use actix_web::{web, HttpRequest, HttpResponse};
-use node_base::access::permission::Permission;
+use node_base::access::operation::Operation;
+use node_base::access::permission::Permission::*;
 use utoipa::OpenApi;
 
 use super::auth::{authenticate, guard, Needs};
@@ -19,7 +20,7 @@ use super::{
 
 macro_rules! resources {
     ($paths:ident describes $list:ident, $register:ident, $prefix:literal, $( $path:literal {
-        $($method:ident $needs:ident $(($permission:ident))? => $($handler:ident)::+),* $(,)?
+        $($method:ident $needs:ident $(($permission:expr))? => $($handler:ident)::+),* $(,)?
     } )*) => {
         resources! { $list, $register, $prefix, $( $path {
             $($method $needs $(($permission))? => $($handler)::+),*
@@ -31,17 +32,17 @@ macro_rules! resources {
         pub struct $paths;
     };
     ($list:ident, $register:ident, $prefix:literal, $( $path:literal {
-        $($method:ident $needs:ident $(($permission:ident))? => $($handler:ident)::+),* $(,)?
+        $($method:ident $needs:ident $(($permission:expr))? => $($handler:ident)::+),* $(,)?
     } )*) => {
         /// Method and path, as registered, and what it needs.
         pub const $list: &[(Method, &str, Needs)] = &[ $( $(
-            (resources!(@$method), concat!($prefix, $path), Needs::$needs $((Permission::$permission))?),
+            (resources!(@$method), concat!($prefix, $path), Needs::$needs $(($permission))?),
         )* )* ];
 
         fn $register() -> Vec<actix_web::Resource> {
             vec![ $( web::resource($path)
                 $( .route({
-                    const NEEDS: Needs = Needs::$needs $((Permission::$permission))?;
+                    const NEEDS: Needs = Needs::$needs $(($permission))?;
                     web::$method()
                         .to($($handler)::+)
                         .wrap(from_fn(|request: ServiceRequest, next: Next<BoxBody>| guard(NEEDS, request, next)))
@@ -78,10 +79,10 @@ resources! { ApiPaths describes API, api, "/api",
     }
     "/v1/devices/{id}/telemetry" {
         get Token(DevicesRead) => telemetry::get,
-        post Token(TelemetryWrite) => ingest::post
+        post Token(Operation::WriteTelemetry.permission()) => ingest::post
     }
     "/v1/telemetry-series" { get Token(DevicesRead) => series::get }
-    "/v1/devices/{id}/telemetry/batch" { post Token(TelemetryWrite) => ingest::batch }
+    "/v1/devices/{id}/telemetry/batch" { post Token(Operation::WriteTelemetry.permission()) => ingest::batch }
     "/v1/devices/{id}/credentials" {
         get Token(CredentialsManage) => credentials::get,
         put Token(CredentialsManage) => credentials::put
@@ -90,7 +91,7 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/devices/{id}/methods/{name}" { post Token(MethodsInvoke) => methods::post }
     "/v1/devices/{id}/messages" {
         get Token(DevicesRead) => messages::list,
-        post Token(MessagesWrite) => messages::send,
+        post Token(Operation::SendMessage.permission()) => messages::send,
         delete Token(MessagesWrite) => messages::purge
     }
     "/v1/devices/{id}/messages/dead" {
@@ -99,7 +100,7 @@ resources! { ApiPaths describes API, api, "/api",
     }
     "/v1/devices/{id}/messages/dead/{message_id}" { delete Token(MessagesWrite) => messages::drop_dead_one }
     "/v1/devices/{id}/messages/dead/{message_id}/replay" { post Token(MessagesWrite) => messages::replay }
-    "/v1/devices/{id}/messages/feedback" { get Token(DevicesRead) => messages::feedback }
+    "/v1/devices/{id}/messages/feedback" { get Token(Operation::ReadFeedback.permission()) => messages::feedback }
     "/v1/devices/{id}/messages/{message_id}" {
         get Token(DevicesRead) => messages::get,
         delete Token(MessagesWrite) => messages::purge_one
@@ -128,11 +129,14 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/enrollments/{id}/registrations" { get Token(CredentialsManage) => enrollments::registrations }
     "/v1/keys/rewrap" { post Token(CredentialsManage) => rewrap::post }
     "/v1/events" { get Token(DevicesRead) => events::get }
-    "/v1/feeds/{topic}" { get Token(DevicesRead) => feeds::get }
-    "/v1/feeds/{topic}/{shard}" { get Token(DevicesRead) => feeds::read }
-    "/v1/groups" { get Token(DevicesRead) => feeds::list_groups }
-    "/v1/groups/{name}" { get Token(DevicesRead) => feeds::get_group, delete Token(MessagesWrite) => feeds::delete_group }
-    "/v1/groups/{name}/cursors" { post Token(MessagesWrite) => feeds::move_group }
+    "/v1/feeds/{topic}" { get Token(Operation::ReadFeed.permission()) => feeds::get }
+    "/v1/feeds/{topic}/{shard}" { get Token(Operation::ReadFeed.permission()) => feeds::read }
+    "/v1/groups" { get Token(Operation::DescribeGroups.permission()) => feeds::list_groups }
+    "/v1/groups/{name}" {
+        get Token(Operation::DescribeGroups.permission()) => feeds::get_group,
+        delete Token(Operation::DeleteGroup.permission()) => feeds::delete_group
+    }
+    "/v1/groups/{name}/cursors" { post Token(Operation::SetOffsets.permission()) => feeds::move_group }
     "/v1/routes" { get Token(DevicesRead) => forwards::list }
     "/v1/routes/{name}" {
         get Token(DevicesRead) => forwards::get,

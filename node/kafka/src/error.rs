@@ -19,6 +19,7 @@ pub enum Code {
     InvalidSessionTimeout = 26,
     RebalanceInProgress = 27,
     TopicAuthorizationFailed = 29,
+    GroupAuthorizationFailed = 30,
     ClusterAuthorizationFailed = 31,
     UnsupportedSaslMechanism = 33,
     IllegalSaslState = 34,

@@ -7,7 +7,7 @@ use actors::id::ShardId;
 use actors::ports::CallError;
 use cluster::api::{FeedFrom, FeedPage, FeedQuery};
 use futures::future::{join_all, select_all};
-use tokio::time::{timeout_at, Instant};
+use tokio::time::Instant;
 
 use super::connection::Client;
 use super::error::Code;
@@ -22,8 +22,8 @@ const PART_BYTES_MIN: usize = 4 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Once there is something: what comes in the same moment comes along.
 const LINGER: Duration = Duration::from_millis(5);
-/// How much longer than it wants to wait a client waits for others to take their answers.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Bytes of records in a response without a slot; its last record may exceed them.
+const SMALL_ANSWER_BYTES: usize = 128 << 10;
 /// Between looks while there is something, and less than the client wants.
 const GROWING: Duration = Duration::from_millis(50);
 
@@ -97,26 +97,21 @@ fn part(client: &Client, version: i16, topic: Option<Topic>, reader: &mut Reader
 async fn read(client: &Client, parts: &[&Part], (wait, least, most): (Duration, usize, usize)) -> Vec<Option<Read>> {
     let until = Instant::now() + wait;
     let share = (most / parts.len().max(1)).max(PART_BYTES_MIN) as u64;
-    let ask = |part: &Part, bytes_max: u64, wait: Duration| {
-        let query = part.query.clone().map(|query| FeedQuery {
-            bytes_max: query.bytes_max.min(bytes_max),
-            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
-            ..query
-        });
-        async move { Some(client.shared.backend.feed(query?, 0).await) }
-    };
     loop {
-        let room = timeout_at(until + PATIENCE, client.shared.answers.clone().acquire_owned()).await;
-        let Ok(Ok(room)) = room else {
-            // Others take their time to read: this one hears only where each partition ends.
-            return join_all(parts.iter().map(|part| ask(part, 0, Duration::ZERO))).await;
+        let shared = &client.shared;
+        let room = shared.answers.try_acquire(client.tenant, shared.door.is_multi_tenant());
+        let (pages, least) = match room {
+            Some(_) => {
+                let reads = parts.iter().map(|part| read_part(client, part, share, Duration::ZERO));
+                (join_all(reads).await, least)
+            }
+            None => (read_small(client, parts, most.min(SMALL_ANSWER_BYTES)).await, 1),
         };
-        let pages = join_all(parts.iter().map(|part| ask(part, share, Duration::ZERO))).await;
         let bytes: usize = pages.iter().flatten().flatten().map(FeedPage::bytes).sum();
         let is_news = |(page, part): (&Option<Read>, &&Part)| code(page, part) != Code::None;
         let left = until.saturating_duration_since(Instant::now());
         if bytes >= least.max(1) || left.is_zero() || pages.iter().zip(parts).any(is_news) {
-            *client.room.borrow_mut() = Some(room);
+            *client.room.borrow_mut() = room.filter(|_| bytes > SMALL_ANSWER_BYTES);
             return pages;
         }
         drop((pages, room));
@@ -125,10 +120,38 @@ async fn read(client: &Client, parts: &[&Part], (wait, least, most): (Duration, 
             continue;
         }
         // One byte is enough to be woken by the first record.
-        select_all(parts.iter().map(|part| Box::pin(ask(part, 1, left)))).await;
+        select_all(parts.iter().map(|part| Box::pin(read_part(client, part, 1, left)))).await;
         let left = until.saturating_duration_since(Instant::now());
         tokio::time::sleep(LINGER.min(left)).await;
     }
+}
+
+/// Reads without a slot, so that consumers that stall on large responses cannot starve this one. Starts at a random
+/// partition, so that all partitions advance.
+async fn read_small(client: &Client, parts: &[&Part], bytes_max: usize) -> Vec<Option<Read>> {
+    let mut pages = join_all(parts.iter().map(|part| read_part(client, part, 0, Duration::ZERO))).await;
+    let first = usize::from(rand::random::<u16>()) % parts.len().max(1);
+    let mut left = bytes_max.max(1);
+    for index in (first..parts.len()).chain(0..first) {
+        let part = parts[index];
+        if left > 0 && matches!(&pages[index], Some(Ok(page)) if part.from < page.end) {
+            let page = read_part(client, part, left as u64, Duration::ZERO).await;
+            left = left.saturating_sub(page.iter().flatten().map(FeedPage::bytes).sum());
+            pages[index] = page;
+        }
+    }
+    pages
+}
+
+/// `None`: there is no such partition.
+async fn read_part(client: &Client, part: &Part, bytes_max: u64, wait: Duration) -> Option<Read> {
+    let query = part.query.clone()?;
+    let query = FeedQuery {
+        bytes_max: query.bytes_max.min(bytes_max),
+        wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+        ..query
+    };
+    Some(client.shared.backend.feed(query, 0).await)
 }
 
 fn code(page: &Option<Read>, part: &Part) -> Code {

@@ -5,7 +5,9 @@
 //! are stored.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // clients live in real time
 
+mod access;
 mod brokers;
+mod configs;
 mod connection;
 mod error;
 mod fetch;

@@ -7,6 +7,7 @@ use actors::feed::{Record, Topic};
 use actors::time::Timestamp;
 use cluster::api::{FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPart, FeedQuery, CURSOR_NOTE_BYTES_MAX};
 use futures::future::join_all;
+use node_base::access::operation::Operation;
 
 use super::connection::Client;
 use super::error::Code;
@@ -137,7 +138,8 @@ pub async fn commit(client: &Client, version: i16, reader: &mut Reader<'_>) -> R
                 None => Code::UnknownTopicOrPartition,
                 Some(_) if note.len() > CURSOR_NOTE_BYTES_MAX => Code::OffsetMetadataTooLarge,
                 Some(part) => {
-                    let (next, note) = (u64::try_from(*offset).unwrap_or(0), note.clone());
+                    // Clients commit -1 to clear an offset.
+                    let (next, note) = (u64::try_from(*offset).unwrap_or(FeedCursor::UNSET), note.clone());
                     cursors.insert(part, FeedCursor { next, note });
                     Code::None
                 }
@@ -145,7 +147,7 @@ pub async fn commit(client: &Client, version: i16, reader: &mut Reader<'_>) -> R
             codes.insert((name.clone(), *index), code);
         }
     }
-    let code = match client.shared.groups.may_commit(&group, &claim) {
+    let code = match may_commit(client, &group, &claim) {
         Code::None if cursors.is_empty() => Code::None,
         Code::None => match client.shared.backend.move_group(group, Some(cursors), DEADLINE).await {
             Ok(Ok(())) => Code::None,
@@ -170,6 +172,23 @@ pub async fn commit(client: &Client, version: i16, reader: &mut Reader<'_>) -> R
         });
     });
     Ok(out)
+}
+
+/// A member commits its own progress. A commit from outside the group sets offsets, as `holdfast group reset` does.
+fn may_commit(client: &Client, group: &FeedGroupKey, claim: &Claim) -> Code {
+    let groups = &client.shared.groups;
+    let is_from_member = claim.generation >= 0;
+    let operation = match is_from_member {
+        true => Operation::ConsumeInGroup,
+        false => Operation::SetOffsets,
+    };
+    if let Err(code) = client.authorize_group(operation, group) {
+        return code;
+    }
+    match client.reader.authorize(Operation::SetOffsets) {
+        Ok(()) => groups.may_commit(group, claim),
+        Err(_) => groups.may_member_commit(group, claim),
+    }
 }
 
 pub async fn fetch(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {

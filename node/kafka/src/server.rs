@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::Arbiter;
+use cluster::config::FeedLimits;
 use node_base::audit::Desk;
 use node_base::backend::Backend;
 use node_base::observe::metrics::names;
 use node_base::readers::Door;
+use node_base::tenant_pool::TenantPool;
 use node_base::tls::{Handshake, Listener, ServerTls};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -21,7 +23,7 @@ use super::groups::Groups;
 
 /// Clients of this node at a time; further ones wait until others have gone.
 const CONNECTIONS_MAX: usize = 512;
-/// Answers with records at a time, each of a few megabytes.
+/// Large fetch responses at a time, each of a few megabytes. Without a slot a fetch gets a small response.
 const ANSWERS_MAX: usize = 16;
 /// TLS handshakes at a time.
 const HANDSHAKES_MAX: usize = 32;
@@ -38,6 +40,8 @@ pub struct KafkaConfig {
     pub listen_tls: Option<SocketAddr>,
     pub tls: Option<Arc<ServerTls>>,
     pub handshake_timeout: Duration,
+    /// Reported by DescribeConfigs.
+    pub retention: FeedLimits,
     pub door: Arc<Door>,
     pub desk: Arc<Desk>,
 }
@@ -79,7 +83,8 @@ impl KafkaServer {
                 groups: Groups::new(backend.clone()),
                 door: config.door.clone(),
                 desk: config.desk.clone(),
-                answers: Arc::new(Semaphore::new(ANSWERS_MAX)),
+                answers: TenantPool::new(ANSWERS_MAX),
+                connections: TenantPool::new(CONNECTIONS_MAX),
                 backend,
                 config,
             });

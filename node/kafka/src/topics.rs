@@ -44,6 +44,8 @@ pub async fn metadata(client: &Client, version: i16, reader: &mut Reader<'_>) ->
     let every = || Topic::ALL.iter().map(|topic| topic.name().to_owned()).collect();
     let asked: Vec<String> = asked.unwrap_or_else(every);
     let brokers = client.shared.brokers.all(client.listener).await;
+    let mut listed = client.shared.brokers.unreachable(client.listener);
+    listed.extend(brokers.clone());
     let me = client.shared.backend.node();
     let shards: Vec<ShardId> = (0..client.shared.backend.shard_count()).map(ShardId).collect();
     // Whoever is not reachable lets others speak for its shards: each node can tell everything.
@@ -52,7 +54,7 @@ pub async fn metadata(client: &Client, version: i16, reader: &mut Reader<'_>) ->
         parts: shards.into_iter().map(|shard| (shard, leader(shard))).collect(),
         cluster_id: Some(client.shared.config.cluster_id.clone()),
         controller: number(me),
-        brokers,
+        brokers: listed,
     };
     let topic = |name: String| {
         let is_known = Topic::named(&name).is_some();
@@ -137,23 +139,4 @@ impl Told {
         }
         out
     }
-}
-
-/// Whoever asks about settings learns that there are none to change.
-pub fn describe_configs(_: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
-    let resources = reader.list(|reader| {
-        let resource = (reader.i8()?, reader.text()?);
-        reader.list_or_none(Reader::text)?;
-        Ok(resource)
-    })?;
-    let mut out = Writer::default();
-    out.i32(0);
-    out.list(resources, |out, (kind, name)| {
-        out.i16(0);
-        out.text_or_none(None);
-        out.i8(kind);
-        out.text(&name);
-        out.list([], |_, ()| {});
-    });
-    Ok(out)
 }

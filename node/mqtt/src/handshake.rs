@@ -93,7 +93,7 @@ pub async fn admit(shared: &Arc<Shared>, socket: &mut Socket<Stream>, peer: Sock
     }
     if let Some(door) = readers::door(shared, &request) {
         let from = (peer, &mut socket.output);
-        return match readers::let_in(shared, door, protocol, &request, from) {
+        return match readers::let_in(shared, door, protocol, &request, from).await {
             Ok(reading) => Some(Entry::BackEnd(Box::new(reading))),
             Err((mut protocol, no)) => {
                 metrics::connect(protocol.name(), no.label());

@@ -90,6 +90,8 @@ pub enum End {
     /// A change of desired properties was lost on its way; the client reads them when it is back.
     Missed,
     NotAuthorised,
+    /// The node cannot serve a back end's feeds at present; the client reconnects.
+    Unavailable,
     Draining,
     ShuttingDown,
     /// Nothing came of a command within its deadline; it may have been committed.
@@ -112,6 +114,7 @@ impl End {
             End::TakenOver => Bye::SessionTakenOver,
             End::NotAuthorised => Bye::NotAuthorized,
             End::Missed => Bye::AdministrativeAction,
+            End::Unavailable => Bye::ServerBusy,
             End::Draining => Bye::UseAnotherServer,
             End::ShuttingDown => Bye::ServerShuttingDown,
             End::Unanswered { overloaded: true } => Bye::QuotaExceeded,
@@ -131,6 +134,7 @@ impl End {
             End::TakenOver => "taken_over",
             End::NotAuthorised => "not_authorised",
             End::Missed => "missed_desired",
+            End::Unavailable => "unavailable",
             End::Draining => "draining",
             End::ShuttingDown => "shutting_down",
             End::Unanswered { .. } => "unanswered",

@@ -10,6 +10,7 @@ use node_base::identity::Authenticator;
 use node_base::pipe::Pipes;
 use node_base::provisioning::Registrar;
 use node_base::readers::Door;
+use node_base::tenant_pool::TenantPool;
 use node_images::Handout;
 
 use super::limits::Limits;
@@ -43,7 +44,7 @@ pub struct Shared {
     pub desk: Arc<Desk>,
     /// Lets in back ends that read feeds; `None`: there are none.
     pub door: Option<Arc<Door>>,
-    pub readers: Budget,
+    pub readers: TenantPool,
     pub connections: Budget,
     /// Clients whose CONNECT is being decided.
     pub handshakes: Budget,
@@ -70,7 +71,7 @@ impl Shared {
             gates,
             desk,
             door,
-            readers: Budget::new(READERS_MAX),
+            readers: TenantPool::new(READERS_MAX),
             connections: Budget::new(limits.connections_max),
             handshakes: Budget::new(limits.handshakes_max),
             turning_away: Budget::new(limits.turning_away_max),

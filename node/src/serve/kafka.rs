@@ -41,6 +41,7 @@ pub fn start(
         listen_tls: listen.kafkas.filter(|_| tls.is_some()),
         tls: tls.cloned(),
         handshake_timeout: config.limits.tls_handshake_timeout,
+        retention: config.feed,
         door,
         desk,
     };

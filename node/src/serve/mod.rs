@@ -7,6 +7,7 @@
 mod amqp;
 mod backup;
 mod begin;
+mod consumer_lag;
 mod edges;
 mod files;
 mod first_token;

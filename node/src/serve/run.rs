@@ -153,6 +153,7 @@ async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, eve
         }
     };
     take_over(control, &cluster, &gateway, &http);
+    super::consumer_lag::export(cluster.clone(), metrics.clone());
     looking_back::keep(cluster.clone(), metrics, http.clone());
     let routes = routes::start(control, &cluster, images.clone());
     control.on_reload(move |config| images.set(&config.artifacts));

@@ -12,7 +12,28 @@ const CORRELATION: &str = "$.cid";
 const USER: &str = "$.uid";
 const ENCODING: &str = "$.ce";
 
-pub fn event(shard: ShardId, tenant: TenantId, number: u64, record: &Record) -> Vec<u8> {
+/// The newest record of a partition, for readers that track their lag.
+#[derive(Clone, Copy, Debug)]
+pub struct LastEnqueued {
+    pub number: u64,
+    pub at: Timestamp,
+    pub retrieved_at: Timestamp,
+}
+
+impl LastEnqueued {
+    fn annotations(self) -> Vec<(Value, Value)> {
+        let number = i64::try_from(self.number).unwrap_or(i64::MAX);
+        let annotations = [
+            ("last_enqueued_sequence_number", Value::Long(number)),
+            ("last_enqueued_offset", Value::Text(number.to_string())),
+            ("last_enqueued_time_utc", timestamp(self.at)),
+            ("runtime_info_retrieval_time_utc", timestamp(self.retrieved_at)),
+        ];
+        annotations.map(|(name, value)| (Value::symbol(name), value)).into()
+    }
+}
+
+pub fn event(shard: ShardId, tenant: TenantId, number: u64, record: &Record, last: Option<LastEnqueued>) -> Vec<u8> {
     let message = match record {
         Record::Sent(sent) => telemetry(sent),
         Record::Changed(_) => {
@@ -46,6 +67,7 @@ pub fn event(shard: ShardId, tenant: TenantId, number: u64, record: &Record) -> 
     ];
     let annotations = annotations.map(|(name, value)| (Value::symbol(name), value));
     Message {
+        delivery_annotations: last.map(LastEnqueued::annotations).unwrap_or_default(),
         annotations: annotations.into(),
         ..message
     }
@@ -110,7 +132,7 @@ mod tests {
                 ..Telemetry::default()
             },
         };
-        let bytes = event(ShardId(3), TenantId::DEFAULT, 41, &Record::Sent(sent.into()));
+        let bytes = event(ShardId(3), TenantId::DEFAULT, 41, &Record::Sent(sent.into()), None);
         let message = Message::read(&bytes).expect("a message");
         assert_eq!(message.annotated("x-opt-offset"), Some(&Value::text("41")));
         assert_eq!(

@@ -16,6 +16,8 @@ const BATCH: u32 = 0x8001_3700;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Message {
+    /// Only written.
+    pub delivery_annotations: Vec<(Value, Value)>,
     pub annotations: Vec<(Value, Value)>,
     pub properties: Properties,
     pub application: Vec<(Value, Value)>,
@@ -100,6 +102,9 @@ impl Message {
         let mut out = Vec::new();
         let mut put =
             |code: u64, value: Value| Value::Described(Value::Ulong(code).into(), value.into()).write(&mut out);
+        if !self.delivery_annotations.is_empty() {
+            put(DELIVERY_ANNOTATIONS, Value::Map(self.delivery_annotations));
+        }
         if !self.annotations.is_empty() {
             put(ANNOTATIONS, Value::Map(self.annotations));
         }
@@ -209,6 +214,7 @@ mod tests {
             },
             application: vec![(Value::text("room"), Value::text("4"))],
             body: Body::Data(b"{}".to_vec()),
+            ..Message::default()
         };
         assert_eq!(Message::read(&message.clone().bytes()), Ok(message));
         let empty = Message::default();

@@ -3,6 +3,8 @@
 pub mod frame;
 pub mod message;
 pub mod performative;
+#[cfg(test)]
+mod tests;
 pub mod value;
 
 pub use frame::{Frame, Kind, HEADER};

@@ -69,10 +69,19 @@ pub struct Attach {
     pub target: Value,
     pub delivery_count: Option<u32>,
     pub message_bytes_max: Option<u64>,
+    /// A symbol, or a list of symbols.
+    pub desired_capabilities: Value,
     pub properties: Value,
 }
 
 impl Attach {
+    pub fn desires(&self, capability: &str) -> bool {
+        match &self.desired_capabilities {
+            Value::List(all) => all.iter().any(|one| one.as_text() == Some(capability)),
+            one => one.as_text() == Some(capability),
+        }
+    }
+
     /// Where the link leads: the source of whoever receives, the target of whoever sends.
     pub fn address(&self) -> &str {
         let terminus = if self.receives { &self.source } else { &self.target };
@@ -244,6 +253,7 @@ impl Performative {
                 target: fields.take(6),
                 delivery_count: fields.u32(9),
                 message_bytes_max: fields.take(10).as_u64(),
+                desired_capabilities: fields.take(12),
                 properties: fields.take(13),
             })),
             FLOW => Self::Flow(Flow {
@@ -348,7 +358,7 @@ impl Performative {
                     uint(attach.delivery_count),
                     attach.message_bytes_max.map_or(Value::Null, Value::Ulong),
                     Value::Null,
-                    Value::Null,
+                    attach.desired_capabilities,
                     attach.properties,
                 ],
             ),
@@ -433,6 +443,7 @@ mod tests {
                 target: described(0x29, vec![]),
                 delivery_count: Some(0),
                 message_bytes_max: Some(9),
+                desired_capabilities: Value::symbol("wish"),
                 properties: Value::Map(Vec::new()),
             })),
             Performative::Flow(Flow {

@@ -1,6 +1,6 @@
 //! What a request may need, and which role permits it. The one table of both; deny by default.
 //!
-//! Which route needs what stands beside the route, in `routes`.
+//! Which route needs what stands beside the route, in `routes`; what other protocols offer too, in [`super::operation`].
 
 use actors::id::TenantId;
 

@@ -4,7 +4,9 @@
 //! figure takes its name from [`names`] (crates below `node` repeat the text; the test of the
 //! rendering finds names that are not in the table).
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use metrics::Unit;
@@ -136,6 +138,10 @@ metrics_table! {
         "Firmware images that this node has still to fetch from other nodes.";
     FEED_TRIMMED Counter "holdfast_feed_trimmed_bytes_total" [] "bytes"
         "Records of feeds that were too old or too many, and went.";
+    CONSUMER_LAG Gauge "holdfast_consumer_group_lag" ["tenant", "group", "topic"] "records"
+        "Records after a consumer group's committed offsets, in all shards. Only the group's coordinator reports it.";
+    CONSUMER_EXPIRED Gauge "holdfast_consumer_group_expired_records" ["tenant", "group", "topic"] "records"
+        "Records after a consumer group's committed offsets that retention has deleted.";
     KAFKA_CONNECTIONS Gauge "holdfast_kafka_connections" [] "connections"
         "Clients that speak Kafka's protocol with this node.";
     KAFKA_RECORDS Counter "holdfast_kafka_records_total" [] "records"
@@ -234,6 +240,16 @@ pub const ITEMS_BUCKETS: &[f64] = &[
 #[derive(Clone)]
 pub struct Metrics {
     handle: PrometheusHandle,
+    /// The rendered series of gauges that are set with [`Metrics::replace`], by name.
+    replaced: Arc<Mutex<BTreeMap<&'static str, String>>>,
+}
+
+/// One series of a gauge.
+#[derive(Clone, Debug)]
+pub struct Sample {
+    /// Values, in the order of [`Metric::labels`].
+    pub labels: Vec<String>,
+    pub value: f64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -270,12 +286,35 @@ impl Metrics {
             .set_buckets_for_metric(Matcher::Suffix("_items".into()), ITEMS_BUCKETS)?;
         let recorder = builder.build_recorder();
         let handle = recorder.handle();
-        Ok((Self { handle }, recorder))
+        let replaced = Arc::default();
+        Ok((Self { handle, replaced }, recorder))
+    }
+
+    /// Replaces all series of a gauge. For gauges whose series disappear: the recorder would keep them for ever.
+    pub fn replace(&self, name: &'static str, samples: &[Sample]) {
+        let metric = find(name).expect("names come from the table");
+        let mut text = String::new();
+        if !samples.is_empty() {
+            text = format!("# HELP {name} {}\n# TYPE {name} gauge\n", metric.meaning);
+            for Sample { labels, value } in samples {
+                let pairs = metric.labels.iter().zip(labels);
+                let pairs: Vec<String> = pairs
+                    .map(|(label, value)| format!("{label}=\"{}\"", escape_label(value)))
+                    .collect();
+                writeln!(text, "{name}{{{}}} {value}", pairs.join(",")).expect("writing to memory cannot fail");
+            }
+            text.push('\n');
+        }
+        let mut replaced = self.replaced.lock().unwrap_or_else(PoisonError::into_inner);
+        replaced.insert(name, text);
     }
 
     /// Everything in the Prometheus text format.
     pub fn render(&self) -> String {
         let mut text = self.handle.render();
+        for series in self.replaced.lock().unwrap_or_else(PoisonError::into_inner).values() {
+            text.push_str(series);
+        }
         let figures = process::read();
         for (name, value) in [
             (names::PROCESS_RESIDENT_MEMORY, figures.resident_bytes as f64),
@@ -300,6 +339,18 @@ impl Metrics {
     pub fn upkeep(&self) {
         self.handle.run_upkeep();
     }
+}
+
+/// Clients choose some label values. Control characters become visible escapes, such as `\u{1b}`.
+fn escape_label(value: &str) -> String {
+    let mut visible = String::with_capacity(value.len());
+    for character in value.chars() {
+        match character.is_control() {
+            true => visible.extend(character.escape_unicode()),
+            false => visible.push(character),
+        }
+    }
+    visible.replace('\\', "\\\\").replace('"', "\\\"")
 }
 
 /// The row of a name.
@@ -394,6 +445,20 @@ mod tests {
             markdown(),
             "run this test with HOLDFAST_BLESS=1 and commit {path}"
         );
+    }
+
+    #[test]
+    fn replaced_series_are_escaped_and_disappear() {
+        let (metrics, _) = Metrics::detached().unwrap();
+        let sample = Sample {
+            labels: ["default", "a\"\\\n", "telemetry"].map(str::to_owned).into(),
+            value: 7.0,
+        };
+        metrics.replace(names::CONSUMER_LAG, &[sample]);
+        let line = r#"holdfast_consumer_group_lag{tenant="default",group="a\"\\\\u{a}",topic="telemetry"} 7"#;
+        assert!(metrics.render().lines().any(|rendered| rendered == line));
+        metrics.replace(names::CONSUMER_LAG, &[]);
+        assert!(!metrics.render().contains(names::CONSUMER_LAG));
     }
 
     #[test]

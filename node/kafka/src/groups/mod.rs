@@ -16,6 +16,7 @@ use std::time::Duration;
 use actors::id::TenantId;
 use cluster::api::{FeedGroupKey, GROUP_NAME_BYTES_MAX};
 use node_base::backend::Backend;
+use node_base::tenant_pool::is_within_share;
 use tokio::sync::{oneshot, Notify};
 use tokio::time::Instant;
 
@@ -87,8 +88,12 @@ impl Groups {
     pub fn join(&self, key: &FeedGroupKey, join: Join) -> Result<oneshot::Receiver<Joined>, Code> {
         self.check(key)?;
         let mut groups = self.groups.borrow_mut();
-        if !groups.contains_key(key) && groups.len() >= GROUPS_MAX {
-            return Err(Code::GroupMaxSizeReached);
+        if !groups.contains_key(key) {
+            let held = groups.keys().filter(|other| other.tenant == key.tenant).count();
+            let is_multi_tenant = self.backend.tenants().borrow().all().nth(1).is_some();
+            if !is_within_share(held, GROUPS_MAX.saturating_sub(groups.len()), is_multi_tenant) {
+                return Err(Code::GroupMaxSizeReached);
+            }
         }
         let now = Instant::now();
         let group = groups
@@ -129,6 +134,12 @@ impl Groups {
             Err(Code::UnknownMemberId) => Code::None,
             Err(code) => code,
         }
+    }
+
+    /// As [`Self::may_commit`], but only for a member that this coordinator knows. After a failover it rejoins first.
+    pub fn may_member_commit(&self, key: &FeedGroupKey, claim: &Claim) -> Code {
+        self.with(key, |group| group.may_commit(claim, Instant::now()))
+            .unwrap_or_else(|code| code)
     }
 
     pub fn standing(&self, key: &FeedGroupKey) -> Result<Option<Standing>, Code> {

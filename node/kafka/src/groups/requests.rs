@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cluster::api::FeedGroupKey;
+use node_base::access::operation::Operation;
 
 use super::group::{Claim, Join, Joined, Standing};
 use crate::brokers::number;
@@ -80,7 +81,8 @@ pub async fn join(client: &Client, version: i16, reader: &mut Reader<'_>) -> Res
         generation: -1,
         ..Joined::default()
     };
-    let joined = match client.shared.groups.join(&key, join) {
+    let authorized = client.authorize_group(Operation::ConsumeInGroup, &key);
+    let joined = match authorized.and_then(|()| client.shared.groups.join(&key, join)) {
         Ok(answer) => answer.await.unwrap_or_else(|_| failed(Code::NotCoordinator)),
         Err(code) => failed(code),
     };
@@ -228,7 +230,8 @@ pub async fn delete(client: &Client, _: i16, reader: &mut Reader<'_>) -> Result<
     let mut told = Vec::new();
     for name in reader.list(Reader::text)? {
         let key = client.group(name.clone());
-        let code = match client.shared.groups.standing(&key) {
+        let authorized = client.authorize_group(Operation::DeleteGroup, &key);
+        let code = match authorized.and_then(|()| client.shared.groups.standing(&key)) {
             Ok(Some(_)) => Code::NonEmptyGroup,
             Ok(None) => forget(client, key).await,
             Err(code) => code,

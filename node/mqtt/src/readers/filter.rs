@@ -7,10 +7,8 @@ use actors::feed::Topic;
 use actors::id::{DeviceId, ShardId};
 use actors::wire::topic::{filter_matches, TOPIC_LEN_MAX};
 use cluster::api::{FeedPart, GROUP_NAME_BYTES_MAX};
+use node_base::access::internal_group::MQTT_SHARE;
 use rmqtt_codec::v5::SubscribeAckReason;
-
-/// What a shared subscription begins with.
-const SHARE: &str = "$share/";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
@@ -26,7 +24,7 @@ pub struct Filter {
 /// It is none; how to say so.
 pub fn read(given: &str) -> Result<(&str, Option<&str>), SubscribeAckReason> {
     let invalid = SubscribeAckReason::TopicFilterInvalid;
-    let Some(rest) = given.strip_prefix(SHARE) else {
+    let Some(rest) = given.strip_prefix(MQTT_SHARE) else {
         return is_lawful(given).then_some((given, None)).ok_or(invalid);
     };
     let (group, filter) = rest.split_once('/').ok_or(invalid)?;

@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use cluster::audit::CLUSTER;
-use node_base::readers::{Door, Reader};
+use node_base::access::operation::Operation;
+use node_base::readers::{ConnectionPermit, Door, Reader, Refused};
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
 use serde_json::json;
@@ -32,20 +33,19 @@ use super::shared::Shared;
 pub const READERS_MAX: usize = 256;
 
 /// One of [`READERS_MAX`].
-struct Place(Arc<Shared>);
+struct Place {
+    _permit: ConnectionPermit,
+}
 
 impl Place {
-    fn take(shared: &Arc<Shared>) -> Option<Self> {
-        shared.readers.take(1).then(|| {
-            metrics::reader_came();
-            Self(shared.clone())
-        })
+    fn new(permit: ConnectionPermit) -> Self {
+        metrics::reader_came();
+        Self { _permit: permit }
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.0.readers.give_back(1);
         metrics::reader_went();
     }
 }
@@ -74,7 +74,7 @@ pub(super) fn door<'a>(shared: &'a Shared, request: &Request) -> Option<&'a Arc<
 
 /// # Errors
 /// Says in its own protocol why not.
-pub(super) fn let_in(
+pub(super) async fn let_in(
     shared: &Arc<Shared>,
     door: &Door,
     mut protocol: Protocol,
@@ -84,15 +84,14 @@ pub(super) fn let_in(
     if shared.stopping().is_some() {
         return Err((protocol, NoEntry::Draining));
     }
-    if !shared.devices.caught_up() {
-        return Err((protocol, NoEntry::Unavailable));
-    }
     if request.auth_method {
         return Err((protocol, NoEntry::BadAuthMethod));
     }
     let password = std::str::from_utf8(request.password.as_deref().unwrap_or_default()).unwrap_or_default();
-    let signed = match door.let_in(request.username.as_deref().unwrap_or_default(), password) {
+    let signed = door.let_in(request.username.as_deref().unwrap_or_default(), password);
+    let signed = match signed.and_then(|signed| signed.authorize(Operation::ReadFeed).map(|()| signed)) {
         Ok(signed) => signed,
+        Err(Refused::Unavailable) => return Err((protocol, NoEntry::Unavailable)),
         Err(why) => {
             tracing::info!(%peer, %why, "a back end was refused");
             let denial = Denial {
@@ -105,7 +104,7 @@ pub(super) fn let_in(
             return Err((protocol, NoEntry::NotAuthorised));
         }
     };
-    let Some(place) = Place::take(shared) else {
+    let Ok(place) = door.admit(signed.tenant, &shared.readers).await.map(Place::new) else {
         return Err((protocol, NoEntry::Busy));
     };
     let (client_id, assigned) = match &*request.client_id {

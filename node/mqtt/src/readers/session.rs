@@ -15,9 +15,11 @@ use actors::ports::CallError;
 use cluster::api::{FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery};
 use futures::future::{join_all, try_join_all, LocalBoxFuture};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use node_base::access::internal_group::MQTT_SESSION;
+use node_base::access::operation::Operation;
 use node_base::backend::Backend;
 use node_base::clock::now;
-use node_base::readers::Door;
+use node_base::readers::{Door, Refused};
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason, UnsubscribeAckReason};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -70,6 +72,18 @@ struct Due {
     part: FeedPart,
     number: u64,
     outgoing: Outgoing,
+}
+
+enum SubscribeError {
+    /// Reported in the SUBACK.
+    Rejected(SubscribeAckReason),
+    Unavailable(CallError),
+}
+
+impl From<SubscribeAckReason> for SubscribeError {
+    fn from(reason: SubscribeAckReason) -> Self {
+        Self::Rejected(reason)
+    }
 }
 
 enum Woken {
@@ -169,7 +183,10 @@ impl Session<'_> {
             };
             match woken {
                 Woken::Socket => {}
-                Woken::Page(done) => self.take_page(done),
+                Woken::Page(done) => match self.revalidate() {
+                    Ok(()) => self.take_page(done),
+                    Err(end) => return end,
+                },
                 Woken::Seen(seen) => {
                     self.look = None;
                     if let Err(end) = self.tend(&seen) {
@@ -187,11 +204,20 @@ impl Session<'_> {
         }
     }
 
+    fn revalidate(&self) -> Result<(), End> {
+        self.door
+            .revalidate(&self.reading.signed)
+            .map_err(|refused| match refused {
+                Refused::Denied(_) => End::NotAuthorised,
+                Refused::Unavailable | Refused::TooManyConnections => End::Unavailable,
+            })
+    }
+
     fn has_to_go(&self) -> Option<End> {
         let limits = &self.shared.limits;
         let silence = Duration::from_millis(u64::from(self.reading.keep_alive_secs) * 1_500);
-        if !self.door.lasts(&self.reading.signed) {
-            return Some(End::NotAuthorised);
+        if let Err(end) = self.revalidate() {
+            return Some(end);
         }
         if self
             .stuck_since
@@ -214,7 +240,7 @@ impl Session<'_> {
         let is_told = match packet {
             Incoming::Subscribe(asked) => {
                 let packet_id = asked.packet_id;
-                let status = self.subscribe(asked).await;
+                let status = self.subscribe(asked).await?;
                 self.reading.protocol.suback(out, packet_id, status)
             }
             Incoming::Unsubscribe { packet_id, filters } => {
@@ -264,7 +290,7 @@ impl Session<'_> {
         }
     }
 
-    async fn subscribe(&mut self, asked: Subscribe) -> Vec<SubscribeAckReason> {
+    async fn subscribe(&mut self, asked: Subscribe) -> Result<Vec<SubscribeAckReason>, End> {
         let mut status = Vec::with_capacity(asked.filters.len());
         for (text, qos) in &asked.filters {
             let wanted = Filter {
@@ -276,18 +302,33 @@ impl Session<'_> {
                 true => SubscribeAckReason::GrantedQos1,
                 false => SubscribeAckReason::GrantedQos0,
             };
-            status.push(self.add(text, wanted).await.err().unwrap_or(granted));
+            status.push(match self.add(text, wanted).await {
+                Ok(()) => granted,
+                Err(SubscribeError::Rejected(reason)) => reason,
+                // Clients reconnect after a disconnection, but few repeat a failed SUBSCRIBE.
+                Err(SubscribeError::Unavailable(error)) => {
+                    tracing::info!(%error, "subscription failed because a shard is unavailable");
+                    return Err(End::Unavailable);
+                }
+            });
         }
-        status
+        Ok(status)
     }
 
-    async fn add(&mut self, text: &str, wanted: Filter) -> Result<(), SubscribeAckReason> {
+    async fn add(&mut self, text: &str, wanted: Filter) -> Result<(), SubscribeError> {
         let (filter, share) = filter::read(text)?;
+        let operation = match share.is_some() || self.reading.lasts {
+            true => Operation::ConsumeInGroup,
+            false => Operation::ReadFeed,
+        };
+        if self.reading.signed.authorize(operation).is_err() {
+            return Err(SubscribeAckReason::NotAuthorized.into());
+        }
         if !self.backend().has_feeds() {
             tracing::warn!(
                 "a back end subscribes, and there are no feeds: feed.keep is 0s, or the cluster is being upgraded"
             );
-            return Err(SubscribeAckReason::ImplementationSpecificError);
+            return Err(SubscribeAckReason::ImplementationSpecificError.into());
         }
         let wanted = Filter {
             text: filter.to_owned(),
@@ -298,18 +339,14 @@ impl Session<'_> {
         let known = self.sources.get(&name);
         let is_known = known.is_some_and(|source| source.filters.iter().any(|known| known.text == wanted.text));
         if count >= FILTERS_MAX && !is_known {
-            return Err(SubscribeAckReason::QuotaExceeded);
+            return Err(SubscribeAckReason::QuotaExceeded.into());
         }
         let needed = self.parts_of(&wanted);
-        let unavailable = |error: CallError| {
-            tracing::info!(%error, "a back end cannot subscribe yet");
-            SubscribeAckReason::UnspecifiedError
-        };
         match share {
             Some(_) => self.join(&name, &needed).await,
             None => self.begin(&needed).await,
         }
-        .map_err(unavailable)?
+        .map_err(SubscribeError::Unavailable)?
         .then_some(())
         .ok_or(SubscribeAckReason::QuotaExceeded)?;
         let source = self.sources.entry(name).or_default();
@@ -328,7 +365,7 @@ impl Session<'_> {
     /// Notes where what is not shared begins: where the client was before, if it wants to go on, or else at the end.
     /// `false`: there are too many groups.
     async fn begin(&mut self, needed: &BTreeSet<FeedPart>) -> Result<bool, CallError> {
-        let group = self.group(&format!("mqtt/{}", self.reading.client_id));
+        let group = self.group(&format!("{MQTT_SESSION}{}", self.reading.client_id));
         let known = self.sources.get("");
         let is_missing = |part: &&FeedPart| known.is_none_or(|source| !source.parts.contains_key(part));
         let missing: Vec<FeedPart> = needed.iter().filter(is_missing).copied().collect();
@@ -556,6 +593,11 @@ impl Session<'_> {
             }
             if is_sent {
                 metrics::reader_message();
+            } else {
+                tracing::warn!(
+                    client = self.reading.client_id, shard = %due.part.1, number = due.number,
+                    "record skipped because it exceeds the client's maximum packet size"
+                );
             }
         }
     }

@@ -5,6 +5,7 @@ use actors::feed::{Record, Topic};
 use actors::id::{ShardId, TenantId};
 use actors::wire::topic;
 use node_base::stamp;
+use node_live::mqtt_text::escape;
 use node_live::record;
 use rmqtt_codec::v5::PublishProperties;
 
@@ -27,10 +28,10 @@ pub fn told(shard: ShardId, tenant: TenantId, record: &Record) -> Outgoing {
     let mut properties = PublishProperties::default();
     for (name, value) in headers {
         match &*name {
-            "content-type" => properties.content_type = Some(value.into_owned().into()),
+            "content-type" => properties.content_type = Some(escape(&value).into_owned().into()),
             _ => properties
                 .user_properties
-                .push((name.into_owned().into(), value.into_owned().into())),
+                .push((escape(&name).into_owned().into(), escape(&value).into_owned().into())),
         }
     }
     let stored = ("hf-time".into(), stamp::text(record.at()).into());

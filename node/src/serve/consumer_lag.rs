@@ -1,0 +1,73 @@
+//! Exports the lag of the consumer groups that this node coordinates as Prometheus gauges.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster::{Cluster, ConsumerLag};
+use node_base::observe::metrics::{names, Metrics, Sample};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Series of each gauge on one node.
+const SERIES_MAX: usize = 2_000;
+
+/// Runs for as long as the node does.
+pub fn export(cluster: Cluster, metrics: Metrics) {
+    actix_rt::spawn(async move {
+        loop {
+            cluster::grid::sleep(INTERVAL).await;
+            let lags = limit(cluster.consumer_lag().await, SERIES_MAX);
+            let tenants = cluster.tenants().borrow().clone();
+            let samples = |value: fn(&ConsumerLag) -> u64| -> Vec<Sample> {
+                let sample = |lag: &ConsumerLag| {
+                    let tenant = tenants.get(lag.group.tenant)?.name.clone();
+                    Some(Sample {
+                        labels: vec![tenant, lag.group.name.clone(), lag.topic.name().to_owned()],
+                        value: value(lag) as f64,
+                    })
+                };
+                lags.iter().filter_map(sample).collect()
+            };
+            metrics.replace(names::CONSUMER_LAG, &samples(|lag| lag.records));
+            metrics.replace(names::CONSUMER_EXPIRED, &samples(|lag| lag.expired));
+        }
+    });
+}
+
+/// Keeps the worst groups of each tenant in turn, so that one tenant's groups cannot displace another's.
+fn limit(mut lags: Vec<ConsumerLag>, series_max: usize) -> Vec<ConsumerLag> {
+    lags.sort_by_key(|lag| Reverse((lag.expired, lag.records)));
+    let mut counts = BTreeMap::new();
+    let mut ranked = Vec::with_capacity(lags.len());
+    for lag in lags {
+        let rank = counts.entry(lag.group.tenant).or_insert(0_usize);
+        *rank += 1;
+        ranked.push((*rank, lag));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().take(series_max).map(|(_, lag)| lag).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use actors::feed::Topic;
+    use actors::id::TenantId;
+    use cluster::api::FeedGroupKey;
+
+    use super::*;
+
+    #[test]
+    fn the_series_limit_keeps_the_worst_groups_of_every_tenant() {
+        let lag = |(tenant, records): (u32, u64)| ConsumerLag {
+            group: FeedGroupKey {
+                tenant: TenantId(tenant),
+                name: records.to_string(),
+            },
+            topic: Topic::Telemetry,
+            records,
+            expired: 0,
+        };
+        let all = [(1, 70), (1, 90), (1, 80), (2, 1)].map(lag);
+        assert_eq!(limit(all.into(), 3), [(1, 90), (2, 1), (1, 80)].map(lag));
+    }
+}
