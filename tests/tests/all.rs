@@ -13,6 +13,7 @@ mod client_attacks;
 mod client_azure;
 mod client_cli;
 mod client_console;
+mod client_consumers;
 mod client_events;
 mod client_gateway;
 mod client_guarantees;

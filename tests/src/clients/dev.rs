@@ -97,6 +97,8 @@ pub struct Node {
     pub mqtts: SocketAddr,
     pub https: SocketAddr,
     pub wss: SocketAddr,
+    pub kafka: Option<SocketAddr>,
+    pub amqp: Option<SocketAddr>,
     pub dir: PathBuf,
     pub config: PathBuf,
     pub log: PathBuf,
@@ -131,6 +133,14 @@ impl Cluster {
     /// # Panics
     /// As [`Self::up`].
     pub fn up_with(nodes: u16, env: &[(&str, &str)]) -> Self {
+        Self::up_with_options(nodes, &[], env)
+    }
+
+    /// With further options of `cluster up`.
+    ///
+    /// # Panics
+    /// As [`Self::up`].
+    pub fn up_with_options(nodes: u16, options: &[&str], env: &[(&str, &str)]) -> Self {
         let mut said = String::new();
         // Another program may take a port between the look and the start.
         for _ in 0..5 {
@@ -143,6 +153,7 @@ impl Cluster {
             let base = free_ports(nodes * 10);
             let up = Command::new(binary())
                 .args(["cluster", "up", "--detach", "--nodes", &nodes.to_string()])
+                .args(options)
                 .args(["--base-port", &base.to_string(), "--dir"])
                 .arg(cluster.path())
                 .envs(env.iter().copied())

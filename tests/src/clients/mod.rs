@@ -2,11 +2,13 @@
 //!
 //! Everything here sees the product from outside: processes, sockets, files, text.
 
+pub mod amqp;
 pub mod deploy;
 pub mod dev;
 pub mod events;
 pub mod founders;
 pub mod http;
+pub mod kafka;
 pub mod mailbox;
 pub mod node;
 pub mod python;
