@@ -37,6 +37,8 @@ impl Level {
     pub const JOB_DRIVER_CONTACT: Self = Self(2);
     /// The catalog records the last evaluated window of each group rule.
     pub const GROUP_WINDOWS: Self = Self(2);
+    /// A restored cluster is paused until it is resumed, and its shards renumber in their logs.
+    pub const RESTORE_PAUSE: Self = Self(2);
     /// The highest that this program speaks.
     pub const SPOKEN: Self = Self(2);
 

@@ -12,6 +12,7 @@ pub mod level;
 #[cfg(feature = "planted")]
 pub mod planted;
 pub mod ports;
+pub mod restore;
 pub mod rules;
 pub mod shell;
 pub mod sums;

@@ -17,6 +17,8 @@ use serde_json::{json, Value};
 mod groups;
 #[path = "alarms/jobs.rs"]
 mod jobs;
+#[path = "alarms/restore.rs"]
+mod restore;
 
 const SEC: u64 = 1_000;
 const MIN: u64 = 60 * SEC;

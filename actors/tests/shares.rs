@@ -389,6 +389,50 @@ fn a_method_is_called_once_and_only_where_somebody_is() {
     assert_eq!(story.share(returned(Returned::Status(500, "{}".into()))), "unchanged");
 }
 
+fn set_restore(story: &mut Story, resumed_at: Option<Timestamp>) {
+    let state = actors::restore::RestoreState {
+        resumed_at,
+        ..actors::restore::RestoreState::paused(Timestamp(1_000))
+    };
+    story.policy.rules = Arc::new(actors::rules::Book::default().with_restore(state));
+}
+
+#[test]
+fn a_restored_job_calls_no_method_and_does_not_expire_until_the_resume() {
+    let mut story = Story::new();
+    let mut job = order(Work::Method {
+        name: "reboot".into(),
+        payload: "null".into(),
+        timeout_secs: 10,
+    });
+    story.job(job.clone());
+    set_restore(&mut story, None);
+    story.connect();
+    story.pass(48 * HOUR_MS);
+    assert_eq!(story.tend(), []);
+    job.until = story.now.plus_millis(HOUR_MS);
+    story.order(job);
+    let now = story.now;
+    set_restore(&mut story, Some(now));
+    assert_eq!(story.tend(), [JOB]);
+}
+
+#[test]
+fn a_device_does_not_fail_its_job_for_the_silence_of_an_outage() {
+    let mut story = Story::new();
+    story.connect();
+    story.job(order(desired(r#"{"on":true}"#)));
+    let before = story.is();
+    set_restore(&mut story, None);
+    story.pass(5 * HOUR_MS);
+    let now = story.now;
+    set_restore(&mut story, Some(now));
+    story.pass(HOUR_MS - 1);
+    assert_eq!(story.is(), before);
+    story.now = story.now.plus_millis(1);
+    assert_eq!(story.share(Command::Share(ShareAsk::Tend)), "failed/silent");
+}
+
 #[test]
 fn a_call_whose_caller_died_is_not_made_again() {
     let mut story = Story::new();

@@ -2,7 +2,7 @@
 //!
 //! Reads and writes on two threads of their own, so that neither waits for the other, and nothing else for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,6 +31,8 @@ pub struct ImageStore {
     files: Option<ImageFiles>,
     /// Those that are whole, with their bytes.
     whole: Arc<Whole>,
+    /// Images of the catalog that no connected node could supply at the last attempt.
+    unavailable: Mutex<BTreeSet<ImageId>>,
     reads: Background,
     writes: Background,
     disk: Arc<DiskGuard>,
@@ -78,6 +80,7 @@ impl ImageStore {
         let store = Self {
             files,
             whole: Arc::new(Mutex::new(whole)),
+            unavailable: Mutex::default(),
             reads: Background::start("image-reads")?,
             writes: Background::start("image-writes")?,
             disk,
@@ -96,6 +99,20 @@ impl ImageStore {
     /// Bytes of an image that is here.
     pub fn size(&self, id: ImageId) -> Option<u64> {
         self.whole().get(&id).copied()
+    }
+
+    /// Whether neither this node nor a connected one has the image, as after a restore: backups contain no images.
+    pub fn is_unavailable(&self, id: ImageId) -> bool {
+        let unavailable = self.unavailable.lock().unwrap_or_else(PoisonError::into_inner);
+        unavailable.contains(&id) && self.size(id).is_none()
+    }
+
+    pub(crate) fn set_unavailable(&self, id: ImageId, is_unavailable: bool) {
+        let mut unavailable = self.unavailable.lock().unwrap_or_else(PoisonError::into_inner);
+        match is_unavailable {
+            true => unavailable.insert(id),
+            false => unavailable.remove(&id),
+        };
     }
 
     /// Those that are here.

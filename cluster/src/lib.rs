@@ -27,6 +27,7 @@ mod one_of;
 pub mod quota;
 mod raft;
 pub mod requests;
+pub mod restore;
 mod router;
 pub mod rules;
 mod shard;

@@ -256,6 +256,14 @@ groups:
           summary: "What {{ $labels.job }} acknowledged in the last {{ $value | humanizeDuration }} is in no backup"
           runbook: docs/operations.md#holdfastbackupold
 
+      - alert: HoldfastRestorePaused
+        expr: max by (job) (holdfast_restore_paused) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }} was restored, and its jobs, routes and notifications are still paused"
+          runbook: docs/operations.md#holdfastrestorepaused
+
       - alert: HoldfastConsumerLagGrowing
         # `max`, because a group's series moves with its coordinator. Routes have their own alerts.
         expr: |

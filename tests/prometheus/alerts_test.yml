@@ -312,6 +312,26 @@ tests:
               summary: What holdfast acknowledged in the last 7m 0s is in no backup
               runbook: docs/operations.md#holdfastbackupold
 
+  - name: a restored cluster that is resumed late
+    interval: 1m
+    input_series:
+      - series: 'holdfast_restore_paused{job="holdfast", instance="a"}'
+        values: '1x20 0x10'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastRestorePaused
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: HoldfastRestorePaused
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: holdfast was restored, and its jobs, routes and notifications are still paused
+              runbook: docs/operations.md#holdfastrestorepaused
+      - eval_time: 25m
+        alertname: HoldfastRestorePaused
+        exp_alerts: []
+
   - name: a consumer group falls behind and loses records, while another catches up
     interval: 1m
     input_series:

@@ -57,6 +57,7 @@ mod operator_invite;
 mod operator_jobs;
 mod operator_quotas;
 mod operator_restore;
+mod operator_resume;
 mod operator_tenants;
 mod operator_tokens;
 mod operator_tools;

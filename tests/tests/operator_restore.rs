@@ -13,12 +13,12 @@ use tempfile::TempDir;
 /// Names that a device of Azure's SDK dials.
 const NAMES: [(&str, &str); 1] = [("HOLDFAST_AZURE_HUB_HOSTS", "localhost")];
 
-fn text(path: &Path) -> &str {
+pub(crate) fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
 /// A cluster that writes what is new every second.
-fn cluster(nodes: u16, depot: &Path) -> Cluster {
+pub(crate) fn cluster(nodes: u16, depot: &Path) -> Cluster {
     let mut variables = vec![
         ("HOLDFAST_BACKUP_DEPOT", text(depot)),
         ("HOLDFAST_BACKUP_INTERVAL", "1s"),
@@ -28,7 +28,7 @@ fn cluster(nodes: u16, depot: &Path) -> Cluster {
 }
 
 /// Waits until everything until now can be restored, and returns such a moment.
-fn backed_up(http: &Http) -> String {
+pub(crate) fn backed_up(http: &Http) -> String {
     let clock = http.send("PUT", "/api/v1/devices/clock", &[], "").json();
     let since = clock["updated_at"].as_str().unwrap().to_owned();
     // What is written twice in a row is acknowledged once.
@@ -52,7 +52,7 @@ fn restored(depot: &Path, nodes: u16, more: &[&str]) -> TempDir {
     dir
 }
 
-fn publish(http: &Http, device: &str, number: u64) -> Value {
+pub(crate) fn publish(http: &Http, device: &str, number: u64) -> Value {
     let path = format!("/api/v1/devices/{device}/telemetry");
     let body = json!({ "n": number }).to_string();
     http.send("POST", &path, &[("content-type", "application/json")], body)

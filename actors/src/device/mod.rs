@@ -39,7 +39,7 @@ pub(crate) use jobs::Settings;
 pub use jobs::{place_of, JobId, Share, ShareAsk, ShareState, Shares, Standing, Why};
 pub use messages::{check_message, DeadLetter, Message, Messages, Outcome, Queued, Settlement, PACKET_IDS, PUSHED_MAX};
 pub use refusal::Refusal;
-pub use restored::{next_era, TWIN_VERSIONS_SKIPPED};
+pub use restored::{after_restore, next_era, TWIN_VERSIONS_SKIPPED};
 pub use state::{
     DeviceState, Due, Enrolled, Registration, SectionState, Session, Status, TelemetryHead, Twin, REFUSALS_KEPT,
 };

@@ -1,37 +1,51 @@
-//! A device that comes back from a backup: its numbers go on where none was ever given.
+//! A device in a restored cluster: its counters continue at numbers that no earlier cluster has used.
 //!
-//! Its session stays, because some clients subscribe once in their lives. The new nodes find that the one which held the
+//! Its session stays, because some clients subscribe only once. The new nodes find that the node which held the
 //! connection is gone, as after any failure.
 //!
-//! After the moment of the backup the former cluster may have given out more of them, which clients, back ends and
-//! receipts remember. So counters go on in the next *era*, a multiple of 2^40 that no device counts up to; versions of
-//! twins only 2^20 higher, because some SDKs hold them in 32 bits.
+//! After the restore point the former cluster, or an earlier restore of the same backup, may have used more numbers. So
+//! counters continue at a number derived from the time of the first start (`docs/adr/0069`). Twin versions only rise by
+//! 2^20, because some SDKs hold them in 32 bits.
 
 use super::DeviceState;
 use crate::time::Timestamp;
 
-/// Numbers of one life of a cluster; a restore begins the next.
+/// No counter reaches this without a restore.
 const ERA: u64 = 1 << 40;
+/// Numbers reserved for each second; no device uses them as fast.
+const NUMBERS_PER_SEC: u64 = 1 << 24;
+/// 2025-01-01. Counting from here keeps numbers below 2^53, which JSON parsers hold exactly, until 2042.
+const EPOCH_SECS: u64 = 1_735_689_600;
 /// By how much versions of twins are higher after a restore.
 pub const TWIN_VERSIONS_SKIPPED: u64 = 1 << 20;
 
-/// Where a counter goes on after a restore.
+/// The next multiple of 2^40.
 pub fn next_era(number: u64) -> u64 {
     (number / ERA + 1).saturating_mul(ERA)
 }
 
-/// How many numbers of `first..=last` were given out at least: between two eras there is a gap.
+/// Where a counter continues in a restored cluster that first starts at `now`.
+pub fn after_restore(number: u64, now: Timestamp) -> u64 {
+    let secs = (now.0 / 1000).saturating_sub(EPOCH_SECS);
+    match secs.saturating_mul(NUMBERS_PER_SEC).saturating_add(ERA) {
+        by_time if by_time > number => by_time,
+        // The clock is behind that of an earlier restore.
+        _ => next_era(number),
+    }
+}
+
+/// A lower bound of the numbers in `first..=last` that were used: a restore leaves a gap.
 pub(super) fn given_out(first: u64, last: u64) -> u64 {
-    match first / ERA < last / ERA {
-        true => last % ERA,
+    match last >= ERA && first / NUMBERS_PER_SEC < last / NUMBERS_PER_SEC {
+        true => last % NUMBERS_PER_SEC,
         false => last.saturating_sub(first).saturating_add(1),
     }
 }
 
 impl DeviceState {
-    /// Makes of the state at the moment of a backup the one that a restored cluster begins with at `now`.
+    /// Turns the state at the restore point into that of a restored cluster which first starts at `now`.
     pub fn restored(&mut self, now: Timestamp) {
-        self.version = next_era(self.version);
+        self.version = after_restore(self.version, now);
         // While there was no cluster, nobody could have come back to it.
         if let Some(session) = self.session.as_deref_mut().filter(|session| !session.connected) {
             let left = |end: Timestamp| now.plus_millis(end.0.saturating_sub(session.since.0));
@@ -42,7 +56,7 @@ impl DeviceState {
         // Its first message may have come after the moment of the backup.
         let telemetry = &mut self.telemetry;
         let has_rows = telemetry.has_rows();
-        telemetry.last_seq = next_era(telemetry.last_seq);
+        telemetry.last_seq = after_restore(telemetry.last_seq, now);
         if !has_rows {
             telemetry.first_seq = telemetry.last_seq.saturating_add(1);
         }
@@ -90,6 +104,22 @@ mod tests {
             assert!(!state.telemetry.has_rows());
             assert_eq!(state.telemetry.last_seq, ERA);
         }
+    }
+
+    #[test]
+    fn every_restore_continues_above_all_earlier_ones() {
+        let at = |secs: u64| Timestamp((1_800_000_000 + secs) * 1000);
+        let first = after_restore(7, at(0));
+        let of_same_backup = after_restore(7, at(1));
+        assert!(of_same_backup > first + 1_000_000);
+        assert_eq!(after_restore(first + 5, at(1)), of_same_backup);
+        assert!(
+            after_restore(of_same_backup, at(0)) > of_same_backup,
+            "a clock is behind"
+        );
+        assert!(of_same_backup < 1 << 53);
+        assert_eq!(given_out(first + 1, of_same_backup + 2), 2);
+        assert_eq!(given_out(first + 1, first + 9), 9);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use super::{Rule, Table, Track, Tracks};
 use crate::expr::Members;
 use crate::id::TenantId;
+use crate::restore::RestoreState;
 use crate::time::Timestamp;
 
 /// Tables by name: what a row is looked up by, and its columns.
@@ -22,6 +23,7 @@ pub struct Book {
     /// Disabled tenants. Their rules are not evaluated, and their alarms stay as they are.
     pub disabled: BTreeSet<TenantId>,
     tenants: BTreeMap<TenantId, Arc<Rules>>,
+    restore: RestoreState,
 }
 
 /// The rules of one tenant, in the order of their names.
@@ -32,6 +34,7 @@ pub struct Rules {
     pub tables: Tables,
     /// When the tenant was last changed, and so perhaps enabled again.
     pub tenant_changed: Timestamp,
+    pub restore: RestoreState,
     /// What of a twin they look at.
     pub(super) members: Members,
     /// Members of a message's body that they look at; `None`: all of it.
@@ -63,7 +66,22 @@ impl Book {
             is_behind: false,
             disabled: BTreeSet::new(),
             tenants: tenants.collect(),
+            restore: RestoreState::default(),
         }
+    }
+
+    /// Sets the restore state of a book that was just built and is not shared yet.
+    #[must_use]
+    pub fn with_restore(mut self, restore: RestoreState) -> Self {
+        self.restore = restore;
+        for rules in self.tenants.values_mut() {
+            Arc::get_mut(rules).expect("the book is not shared yet").restore = restore;
+        }
+        self
+    }
+
+    pub fn restore(&self) -> RestoreState {
+        self.restore
     }
 
     pub fn of(&self, tenant: TenantId) -> Option<&Arc<Rules>> {
@@ -118,6 +136,7 @@ impl Rules {
             members: Members::of(None, &names),
             all,
             tables,
+            restore: RestoreState::default(),
             body,
         }
     }

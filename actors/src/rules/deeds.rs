@@ -16,6 +16,10 @@ pub struct Deed {
 /// What the rules of these alarms want done to the device, in its next events.
 pub fn deeds<'a>(rules: &Rules, events: impl IntoIterator<Item = &'a Event>) -> Vec<Deed> {
     let mut deeds = Vec::new();
+    if rules.restore.is_paused() {
+        // They are queued with the alarm instead.
+        return deeds;
+    }
     for event in events {
         let Event::AlarmChanged(changed) = event else { continue };
         let Some(rule) = rules.get(&changed.rule).filter(|_| !changed.alarm.shadow) else {

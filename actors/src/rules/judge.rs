@@ -125,6 +125,7 @@ impl<'a> Judge<'a> {
 
     /// When it will have lasted for so long; `None`: it has.
     fn left(&self, since: Timestamp, for_ms: u64) -> Option<Timestamp> {
+        let since = since.max(self.rules.restore.outage_end(self.now));
         let passed = self.steps.passed_ms(since, self.now);
         (passed < for_ms).then(|| self.now.plus_millis(for_ms - passed))
     }
@@ -420,7 +421,9 @@ impl<'a> Judge<'a> {
         let known = rules.get(rule);
         let owed = self.owed(rule, &alarm, change);
         if change == Change::Raised {
-            let told = owed.iter().filter(|owed| !owed.to.is_empty() && !owed.is_job());
+            let told = owed
+                .iter()
+                .filter(|owed| !owed.to.is_empty() && !owed.is_job() && !owed.is_deferred());
             alarm.told = told.map(|owed| owed.to.clone()).collect();
         }
         self.push(Event::AlarmChanged(Box::new(AlarmChanged {
@@ -456,7 +459,11 @@ impl<'a> Judge<'a> {
                     let is_destination = notice.way.destination().is_some();
                     (is_destination || is_there) && is_told(*place, is_destination)
                 });
-                told.map(|(place, notice)| (place, notice.way.to())).collect()
+                let defers = self.rules.restore.is_paused() && self.state.registration.is_some();
+                let deferred = super::deferred::triggered(rule, change).filter(|_| defers);
+                told.map(|(place, notice)| (place, notice.way.to()))
+                    .chain(deferred)
+                    .collect()
             }
             None if change == Change::Cleared => alarm.told.iter().map(ToString::to_string).enumerate().collect(),
             None => Vec::new(),

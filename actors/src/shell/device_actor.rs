@@ -188,14 +188,15 @@ impl DeviceActor {
         let happened = (&events[..], is_asked);
         #[cfg(feature = "planted")]
         let happened = forgetful(&mut self.head, self.memo.is_empty(), happened);
-        let followed = rules::follow(
+        let mut followed = rules::follow(
             &mut self.memo,
             (&self.slot.key, &mut self.head),
             happened,
             (known, &policy.steps),
             at,
         );
-        let deeds = rules::deeds(known, events.iter().chain(&followed));
+        let mut deeds = rules::release_deferred(known, &mut self.head, &mut followed, at);
+        deeds.extend(rules::deeds(known, events.iter().chain(&followed)));
         if followed.is_empty() && deeds.is_empty() {
             return;
         }

@@ -115,6 +115,7 @@ pub fn restore(site: &Site) -> Result<(), SiteError> {
         fs::remove_file(lost.join(DIED)).map_err(|error| SiteError::file(&lost, error))?;
     }
     site.command_at(dir, &["cluster", "up", "--detach"])?;
+    site.command_at(dir, &["backup", "resume"])?;
     match fs::remove_dir_all(&lost) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(SiteError::file(&lost, error)),
         _ => Ok(()),

@@ -15,6 +15,9 @@ pub const GROUP_NAME_BYTES_MAX: usize = 255;
 /// What a consumer may keep with its place.
 pub const CURSOR_NOTE_BYTES_MAX: usize = 1024;
 
+/// The smallest gap that a restore leaves in the numbers of a feed. A shorter distance is an exact count of records.
+pub const FEED_GAP_MIN: u64 = 1 << 16;
+
 /// Where to begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FeedFrom {
@@ -25,6 +28,9 @@ pub enum FeedFrom {
     Oldest,
     /// Only what comes from now on.
     End,
+    /// Measures consumer lag across the gaps that restores leave: `end - from` of the answer is the count of retained
+    /// records from this number on. Use it with `bytes_max` 0. From [`actors::level::Level::RESTORE_PAUSE`] on.
+    Backlog(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

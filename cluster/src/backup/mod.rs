@@ -8,6 +8,7 @@ mod founding;
 mod receipts;
 mod renewal;
 mod restoration;
+mod reverted;
 mod roots;
 mod source;
 
@@ -18,6 +19,7 @@ pub use founding::{Founding, NewNode};
 pub use receipts::receipts_of;
 pub use renewal::Renewed;
 pub use restoration::{GroupReplay, GroupRows, Replayed, Restoration};
+pub use reverted::{Reverted, RevertedKind};
 pub use roots::roots_of;
 pub use source::Source;
 

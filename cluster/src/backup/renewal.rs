@@ -1,12 +1,10 @@
-//! What a restored group does not take over: numbers that the former cluster may have given out again, and
-//! devices that were to be forgotten.
+//! What a restored group does not take over: terms that the former cluster may have used, and erased devices.
 
 use std::io;
 
-use actors::device::{next_era, DeviceState, Event};
+use actors::device::Event;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
-use actors::wire::codec;
 use bytes::Bytes;
 
 use super::restoration::GroupReplay;
@@ -14,16 +12,13 @@ use super::Position;
 use crate::feed;
 use crate::raft::machine::{GroupShared, Rows, PAYLOAD_BARRIER};
 use crate::shard::batch::Builder;
-use crate::shard::messages;
-use crate::shard::rows::{self, Indexed};
-use crate::storage::keys::{self, KeyRange, Space};
-use crate::storage::StateView;
+use crate::shard::renumbering::Renumbering;
+use crate::shard::rows;
+use crate::storage::keys::KeyRange;
 
 /// Terms that the former cluster may have had after the moment of the backup: receipts of what was written in them
 /// are told to be absent.
 const TERMS_SKIPPED: u64 = 1 << 20;
-/// Devices renumbered in one write.
-const BATCH: usize = 256;
 
 /// What there is of a group after its restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,82 +54,20 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
     Ok(count)
 }
 
-/// Lets every counter go on where it has not been, and takes erased devices out of what there is beside devices.
-pub(super) fn renumber(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)], now: Timestamp) -> io::Result<u64> {
+/// Removes erased devices from the feeds, and marks the shard to be renumbered at its first start. Returns the count of
+/// device rows.
+pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)]) -> io::Result<u64> {
     let space = shared.space();
-    let view = shared.store.view();
     feed::erase(shared, erased)?;
-    shared.write(Rows::collect(space, |rows| feed::renumber(&*view, now, rows))?)?;
-    let KeyRange { mut from, to } = space.devices();
+    shared.write(Rows::collect(space, |rows| {
+        Renumbering::request(rows);
+        Ok(())
+    })?)?;
+    let KeyRange { from, to } = space.devices();
     let mut devices = 0;
-    loop {
-        let mut found = Vec::with_capacity(BATCH);
-        let mut next = None;
-        view.scan(&from, &to, &mut |row, value| {
-            if found.len() == BATCH {
-                next = Some(row.to_vec());
-                return false;
-            }
-            found.extend(keys::parse_device(row).map(|key| (key, value.to_vec())));
-            true
-        })?;
-        let batch = Rows::collect(space, |rows| {
-            found
-                .iter()
-                .try_for_each(|(key, core)| renew(&*view, (key, core), now, rows))
-        })?;
-        shared.write(batch)?;
-        devices += found.len() as u64;
-        match next {
-            Some(key) => from = key,
-            None => return Ok(devices),
-        }
-    }
-}
-
-fn renew(
-    view: &dyn StateView,
-    (key, core): (&DeviceKey, &[u8]),
-    now: Timestamp,
-    rows: &mut Rows<'_>,
-) -> io::Result<()> {
-    let mut state: DeviceState =
-        codec::decode(core).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?;
-    if state.messages.is_some() {
-        state.messages = Some(Box::new(messages::load_head(view, rows.space, key)?));
-    }
-    let before = Indexed::of(&state);
-    state.restored(now);
-    if state.messages.is_some() {
-        feedback_anew(view, key, &mut state, rows)?;
-        messages::write_head(&state, key, rows);
-    }
-    before.update(&Indexed::of(&state), key, rows);
-    rows.put(rows.space.device(key), rows::encode_core(&mut state));
-    Ok(())
-}
-
-/// Whoever reads feedback from where they were gets all of it again, under new numbers.
-fn feedback_anew(
-    view: &dyn StateView,
-    key: &DeviceKey,
-    state: &mut DeviceState,
-    rows: &mut Rows<'_>,
-) -> io::Result<()> {
-    let Some(queue) = state.messages.as_deref_mut().filter(|queue| queue.last_feedback > 0) else {
-        return Ok(());
-    };
-    let skipped = next_era(queue.last_feedback);
-    let space: Space = rows.space;
-    let KeyRange { from, to } = space.feedback_of(key);
-    view.scan(&from, &to, &mut |row, value| {
-        if let Some(seq) = keys::parse_feedback_seq(row) {
-            rows.delete(row.to_vec());
-            rows.put(space.feedback(key, seq + skipped), value.to_vec());
-        }
+    shared.store.view().scan(&from, &to, &mut |_, _| {
+        devices += 1;
         true
     })?;
-    queue.last_feedback += skipped;
-    queue.trimmed_feedback += skipped;
-    Ok(())
+    Ok(devices)
 }

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use actors::device::DeviceState;
-use actors::id::{DeviceKey, ShardId};
+use actors::expr::Expr;
+use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::level::Level;
 use actors::time::Timestamp;
 use actors::wire::codec;
@@ -13,12 +14,13 @@ use bytes::Bytes;
 
 use super::renewal::{self, Renewed};
 use super::{BaseHead, Logged, Position, Row};
+use crate::api::DeviceQuery;
 use crate::background::Background;
 use crate::catalog::{told_at, CatalogApply};
 use crate::raft::log::log_id;
 use crate::raft::machine::{hash_rows, GroupMachine, GroupMeta, GroupShared, PAYLOAD_APP};
 use crate::shard::apply::ShardApply;
-use crate::shard::{batch, rows};
+use crate::shard::{batch, reads, rows};
 use crate::storage::keys::{self, Space};
 use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::{StateBatch, StateOp, StateStore};
@@ -26,7 +28,7 @@ use crate::storage::{StateBatch, StateOp, StateStore};
 /// Bytes of RocksDB's block cache: replaying reads a device's row once, and then holds it.
 const CACHE_BYTES: usize = 64 << 20;
 /// All rows of a restored store are of this generation.
-const GENERATION: u32 = 1;
+pub(super) const GENERATION: u32 = 1;
 
 /// A state store that is being filled.
 pub struct Restoration {
@@ -230,6 +232,28 @@ impl GroupReplay {
         rows::load(&*view, space, key)
     }
 
+    /// The ids of the tenant's devices that match `filter`, after what has been applied.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn matching(&self, tenant: TenantId, filter: &Expr) -> io::Result<Vec<DeviceId>> {
+        let mut query = DeviceQuery {
+            tenant,
+            after: None,
+            limit: 1_000,
+            filter: Some(filter.clone()),
+        };
+        let mut ids = Vec::new();
+        loop {
+            let page = reads::devices(&self.shared, &query, reads::SCAN_ROWS_MAX)?;
+            ids.extend(page.devices.into_iter().map(|device| device.id));
+            query.after = page.next;
+            if query.after.is_none() {
+                return Ok(ids);
+            }
+        }
+    }
+
     /// The digest of everything applied; equal to [`super::Base::digest`] at the same position.
     ///
     /// # Errors
@@ -243,12 +267,12 @@ impl GroupReplay {
         hash_rows(&*view, space, telling)
     }
 
-    /// Makes of the group what a new cluster begins with: without the erased devices, and with numbers that nobody has
-    /// seen.
+    /// Makes of the group what a new cluster begins with: without the erased devices, marked for renumbering, and
+    /// paused. The result depends on no clock, so every machine that restores the same point gets the same rows.
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn finish(mut self, erased: &[(DeviceKey, Timestamp)], now: Timestamp) -> io::Result<Renewed> {
+    pub fn finish(mut self, erased: &[(DeviceKey, Timestamp)], restored_to: Timestamp) -> io::Result<Renewed> {
         renewal::begin_term(&mut self)?;
         let erased_ever = erased;
         let erased = renewal::erase(&mut self, erased)?;
@@ -258,8 +282,8 @@ impl GroupReplay {
         drop(self.machine);
         crate::shard::fence::clear(&shared)?;
         let devices = match shared.shard == ShardId::CATALOG {
-            true => 0,
-            false => renewal::renumber(&shared, erased_ever, now)?,
+            true => crate::catalog::restore::pause(&shared, restored_to).map(|()| 0)?,
+            false => renewal::prepare_shard(&shared, erased_ever)?,
         };
         Ok(Renewed {
             shard: shared.shard,

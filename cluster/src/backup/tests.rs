@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors::device::{next_era, Command, Origin, Section, SectionWrite, WriteMode, TWIN_VERSIONS_SKIPPED};
+use actors::device::{after_restore, Command, Origin, Section, SectionWrite, WriteMode, TWIN_VERSIONS_SKIPPED};
 use actors::feed::{FeedId, Record, Topic};
 use actors::id::{DeviceKey, TenantId};
 use actors::level::Level;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::{Base, GroupReplay, Logged, Replayed, Restoration};
 use crate::background::Background;
 use crate::feed::{FeedChange, Feeds};
-use crate::raft::machine::{GroupMachine, GroupShared, Position, PAYLOAD_FEED};
+use crate::raft::machine::{GroupMachine, GroupShared, Position, PAYLOAD_FEED, PAYLOAD_RENUMBER};
 use crate::shard::apply::ShardApply;
 use crate::storage::keys::KeyRange;
 use crate::storage::memory::MemoryState;
@@ -93,6 +93,26 @@ fn restore(base: &mut Base) -> (tempfile::TempDir, Restoration, GroupReplay) {
     (dir, restoration, group)
 }
 
+const FIRST_START: Timestamp = Timestamp(1_800_000_000_000);
+
+/// Opens a restored shard and applies what its first leader proposes. `settles`: this replica writes after each entry.
+fn start(shared: &Arc<GroupShared>, now: Timestamp, settles: bool) -> GroupMachine {
+    let mut machine = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(shared).unwrap()));
+    let mut renumber = vec![PAYLOAD_RENUMBER];
+    codec::encode_into(&mut renumber, &now);
+    // More entries than needed: a new leader repeats them.
+    for _ in 0..4 {
+        let index = shared.meta().applied_index() + 1;
+        let at = Position { term: 1 << 21, index };
+        machine.replay(at, Some(renumber.clone().into())).unwrap();
+        if settles {
+            shared.settle().unwrap();
+        }
+    }
+    shared.settle().unwrap();
+    machine
+}
+
 fn last_seq(shared: &GroupShared, key: &DeviceKey) -> u64 {
     stored(shared, key).telemetry.last_seq
 }
@@ -157,10 +177,14 @@ fn no_number_of_a_restored_device_was_given_out_before() {
     assert_eq!((renewed.devices, renewed.erased), (1, 0));
     assert!(renewed.position.term > 1 << 20);
 
+    let _machine = start(&shared, FIRST_START, true);
     let after = stored(&shared, &device("lamp"));
-    assert_eq!(after.telemetry.last_seq, next_era(before.telemetry.last_seq));
+    assert_eq!(
+        after.telemetry.last_seq,
+        after_restore(before.telemetry.last_seq, FIRST_START)
+    );
     assert_eq!(after.telemetry.first_seq, 1, "what there was is kept");
-    assert_eq!(after.version, next_era(before.version));
+    assert_eq!(after.version, after_restore(before.version, FIRST_START));
     let desired = |state: &actors::device::DeviceState| state.twin.section(Section::Desired).clone();
     assert_eq!(
         desired(&after).version,
@@ -182,6 +206,7 @@ fn a_restored_feed_goes_on_without_erased_devices() {
     let shared = group.shared.clone();
     let now = Timestamp(1_000_000);
     group.finish(&erased, now).unwrap();
+    let _machine = start(&shared, now, true);
 
     let feed = FeedId {
         tenant: TenantId::DEFAULT,
@@ -190,6 +215,10 @@ fn a_restored_feed_goes_on_without_erased_devices() {
     let feeds = Feeds::read(&*shared.store, shared.space()).unwrap();
     let end = feeds.end(feed, 0, 0);
     assert_eq!((end.end, end.next), (6, 1_000_000 << 10));
+    let tenant = TenantId(7);
+    let new_feed = feeds.end(FeedId { tenant, ..feed }, 0, 0);
+    assert_eq!(new_feed.next, end.next, "the former cluster may have had this feed");
+    assert_eq!(crate::feed::backlog::count(&shared, feed, 2..end.next).unwrap(), 4);
     let KeyRange { from, to } = shared.space().feed_records_from(feed, 0);
     let mut left = Vec::new();
     let mut take = |_: &[u8], value: &[u8]| {
@@ -220,4 +249,25 @@ fn an_erased_device_is_gone_unless_it_was_registered_again() {
     assert_eq!(group.finish(&erased, Timestamp(0)).unwrap().erased, 1);
     assert!(stored(&shared, &device("lamp")).registration.is_none());
     assert!(stored(&shared, &device("pump")).registration.is_some());
+}
+
+/// Enough devices for two log entries.
+#[test]
+fn replicas_renumber_alike_and_a_second_restore_differently() {
+    let mut living = Living::new();
+    (0..2_100).for_each(|n| living.report(&format!("lamp-{n}"), 1));
+    let restored = |now, settles| {
+        let (_dir, _restoration, group) = restore(&mut living.base());
+        let shared = group.shared.clone();
+        group.finish(&[], Timestamp(0)).unwrap();
+        let _machine = start(&shared, now, settles);
+        let seqs: Vec<u64> = (0..2_100)
+            .map(|n| last_seq(&shared, &device(&format!("lamp-{n}"))))
+            .collect();
+        assert!(seqs.iter().all(|seq| *seq == after_restore(1, now)));
+        (seqs[0], Base::of(&shared, Level::SPOKEN).unwrap().digest().unwrap())
+    };
+    let first = restored(FIRST_START, true);
+    assert_eq!(restored(FIRST_START, false), first);
+    assert!(restored(FIRST_START.plus_millis(1_000), true).0 > first.0);
 }

@@ -24,6 +24,8 @@ pub enum DefinitionKind {
     Rule,
     /// Values that rules look up.
     Table,
+    /// The state of the last restore; see [`super::restore`]. From [`actors::level::Level::RESTORE_PAUSE`] on.
+    Restore,
 }
 
 impl DefinitionKind {
@@ -32,6 +34,7 @@ impl DefinitionKind {
             Self::Route => "route",
             Self::Rule => "rule",
             Self::Table => "table",
+            Self::Restore => "restore",
         }
     }
 
@@ -41,6 +44,7 @@ impl DefinitionKind {
             Self::Route => 100,
             Self::Rule => 500,
             Self::Table => 32,
+            Self::Restore => 1,
         }
     }
 
@@ -49,6 +53,7 @@ impl DefinitionKind {
         match self {
             Self::Route | Self::Rule => 16 << 10,
             Self::Table => 1 << 20,
+            Self::Restore => 1 << 10,
         }
     }
 }

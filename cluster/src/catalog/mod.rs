@@ -18,6 +18,7 @@ pub mod moves;
 pub mod placement;
 pub mod plan;
 pub mod policy;
+pub mod restore;
 mod rows;
 pub mod tenants;
 pub mod token;
@@ -355,6 +356,7 @@ impl CatalogApply {
             CatalogCommand::Definitions(change) => match self.definitions.apply(*change) {
                 Some(touched) => {
                     self.definitions.write(&touched, rows);
+                    self.extend_jobs_on_resume(&touched, rows);
                     true
                 }
                 None => false,

@@ -5,6 +5,7 @@
 //! any of them, and [`Groups`] keeps how far whoever reads it has come. Old records are [removed](trimming) by each
 //! replica for itself.
 
+pub(crate) mod backlog;
 mod change;
 mod erasing;
 mod groups;
@@ -18,7 +19,7 @@ pub use change::FeedChange;
 pub use erasing::erase;
 pub use groups::Groups;
 pub use reading::{page, WAIT_MAX};
-pub use writing::{renumber, Feeds};
+pub use writing::Feeds;
 
 use actors::level::Level;
 

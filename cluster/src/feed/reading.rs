@@ -92,6 +92,7 @@ fn read(shared: &GroupShared, (id, from): (FeedId, FeedFrom), bytes_max: usize) 
         FeedFrom::Number(from) => from.max(oldest),
         FeedFrom::Oldest => oldest,
         FeedFrom::End => end.end,
+        FeedFrom::Backlog(next) => end.end - super::backlog::count(shared, id, next..end.end)?,
         FeedFrom::Time(at) => number_at(shared, id, at)?.unwrap_or(end.end),
     };
     let mut page = FeedPage {

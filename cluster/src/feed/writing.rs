@@ -15,10 +15,10 @@ use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::api::FeedRun;
+use crate::api::{FeedRun, FEED_GAP_MIN};
 use crate::raft::machine::{FeedEnd, Position, Rows};
 use crate::storage::keys::{self, KeyRange, Space};
-use crate::storage::{StateStore, StateView};
+use crate::storage::StateStore;
 
 /// A batch of so many bytes takes no more records.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -27,6 +27,8 @@ const SHORT_BYTES: usize = 4 * 1024;
 const NUMBERS_PER_MS: u64 = 1 << 10;
 /// That records are written, since everybody could read them.
 const BEGUN: &[u8] = b"feeds";
+/// The number at which new feeds of a restored shard begin.
+const FIRST_NUMBER: &[u8] = b"feeds-first";
 
 /// What is alike on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,30 +71,6 @@ struct Open {
     changed: bool,
 }
 
-/// Restored feeds go on with numbers that no former life of the shard has given: it would have had to commit a thousand
-/// records a millisecond.
-///
-/// # Errors
-/// The disk failed or holds damaged bytes.
-pub fn renumber(view: &dyn StateView, now: Timestamp, rows: &mut Rows<'_>) -> io::Result<()> {
-    let KeyRange { from, to } = rows.space.feed_heads();
-    let mut is_damaged = false;
-    view.scan(&from, &to, &mut |key, value| {
-        match codec::decode::<Head>(value) {
-            Ok(head) => {
-                let next = head.next.max(now.0.saturating_mul(NUMBERS_PER_MS));
-                rows.put(key.to_vec(), codec::encode(&Head { next, ..head }));
-            }
-            Err(_) => is_damaged = true,
-        }
-        !is_damaged
-    })?;
-    match is_damaged {
-        true => Err(damaged()),
-        false => Ok(()),
-    }
-}
-
 fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the end of a feed cannot be read")
 }
@@ -101,6 +79,7 @@ fn damaged() -> io::Error {
 #[derive(Default)]
 pub struct Feeds {
     has_begun: bool,
+    first_number: u64,
     open: BTreeMap<FeedId, Open>,
     held_bytes: usize,
     /// Records came since somebody last asked.
@@ -115,6 +94,9 @@ impl Feeds {
             has_begun: store.get(&space.extra(BEGUN))?.is_some(),
             ..Self::default()
         };
+        if let Some(bytes) = store.get(&space.extra(FIRST_NUMBER))? {
+            feeds.first_number = codec::decode(&bytes).map_err(|_| damaged())?;
+        }
         let KeyRange { from, to } = space.feed_heads();
         let mut is_damaged = false;
         store.view().scan(&from, &to, &mut |key, value| {
@@ -137,6 +119,17 @@ impl Feeds {
     pub fn begin(&mut self, rows: &mut Rows<'_>) {
         if !std::mem::replace(&mut self.has_begun, true) {
             rows.put(rows.space.extra(BEGUN), Vec::new());
+        }
+    }
+
+    /// Continues after a restore with numbers that no earlier cluster has used: it would have had to commit a thousand
+    /// records a millisecond. That includes feeds which did not exist yet at the restore point.
+    pub fn renumber(&mut self, now: Timestamp, rows: &mut Rows<'_>) {
+        self.first_number = self.first_number.max(now.0.saturating_mul(NUMBERS_PER_MS));
+        rows.put(rows.space.extra(FIRST_NUMBER), codec::encode(&self.first_number));
+        for open in self.open.values_mut() {
+            open.head.next = self.first_number.max(open.head.next.saturating_add(FEED_GAP_MIN));
+            open.changed = true;
         }
     }
 
@@ -173,6 +166,7 @@ impl Feeds {
         let tenant = key.tenant;
         let open = self.open.entry(FeedId { tenant, topic }).or_default();
         let head = &mut open.head;
+        head.next = head.next.max(self.first_number);
         let is_full = |batch: &Batch| batch.bytes.len() >= BATCH_BYTES || head.next != head.end;
         if open.batches.back().is_none_or(is_full) {
             open.batches.push_back(Batch {
@@ -247,7 +241,10 @@ impl Feeds {
     /// Where a feed ends, and its records from `from` on as far as they are in memory.
     pub fn end(&self, id: FeedId, from: u64, bytes_max: usize) -> FeedEnd {
         let Some(open) = self.open.get(&id) else {
-            return FeedEnd::default();
+            return FeedEnd {
+                next: self.first_number,
+                ..FeedEnd::default()
+            };
         };
         let mut end = FeedEnd {
             end: open.head.end,

@@ -33,10 +33,12 @@ pub async fn run(cluster: Cluster) {
     }
 }
 
-/// The jobs to work on. Those of a disabled tenant wait until it is enabled, unless they are being stopped.
+/// The jobs to work on. Those of a disabled tenant or a paused cluster wait, unless they are being stopped.
 fn active(cluster: &Cluster, jobs: &Jobs) -> Live {
     let tenants = cluster.running.tenants.borrow().clone();
+    let restore = cluster.policy().get().rules.restore();
     jobs.live()
+        .filter(|(_, job)| !job.is_held_by(restore))
         .filter(|(at, job)| tenants.is_enabled(at.0) || matches!(job.stage, Stage::Stopping(_)))
         .map(|(at, job)| (at, job.clone()))
         .collect()

@@ -57,7 +57,9 @@ impl FeedKeeper {
             limits.bytes /= 8;
             limits.age /= 8;
         }
-        let now = self.clock.now();
+        let age_ms = u64::try_from(limits.age.as_millis()).unwrap_or(u64::MAX);
+        let restore = self.config.policy.get().rules.restore();
+        let now = restore.retention_time(self.clock.now(), age_ms);
         for group in self.peers.groups().into_iter().filter(|group| group.shared.has_feeds()) {
             let shared = group.shared.clone();
             let trimmed = self.background.call(move || trimming::trim(&shared, now, limits)).await;

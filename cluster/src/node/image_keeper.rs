@@ -127,6 +127,7 @@ impl ImageKeeper {
                 let Some(piece) = self.piece(node, id, part.bytes()).await else {
                     break;
                 };
+                self.store.set_unavailable(id, false);
                 let length = piece.len() as u64;
                 part = self.store.write(part, piece).await?;
                 metrics::counter!("holdfast_artifacts_bytes_total", "way" => "peer").increment(length);
@@ -141,6 +142,7 @@ impl ImageKeeper {
                 };
             }
         }
+        self.store.set_unavailable(id, true);
         Err(NotFetched::Nowhere)
     }
 

@@ -291,6 +291,16 @@ impl Group {
         self.propose_and_wait(Bytes::from_static(&[PAYLOAD_BARRIER])).await
     }
 
+    /// Renumbers the next devices of a restored shard. The entry counts as mismatched when none remain.
+    ///
+    /// # Errors
+    /// This node does not lead, or no longer.
+    pub async fn renumber(&self, now: actors::time::Timestamp) -> Proposed {
+        let mut payload = vec![super::machine::PAYLOAD_RENUMBER];
+        codec::encode_into(&mut payload, &now);
+        self.propose_and_wait(Bytes::from(payload)).await
+    }
+
     /// Removes what is left of a job in this shard.
     ///
     /// # Errors

@@ -154,6 +154,10 @@ async fn evaluate(
         );
         return Ok(());
     }
+    let window = (pending.window.from, pending.window.to);
+    if rule.silent_ms.is_none() && rules.restore.overlaps_outage(window, cluster.clock().now()) {
+        return Ok(());
+    }
     let mut verdicts: Vec<GroupVerdict> = groups
         .iter()
         .filter(|(_, sums)| !pending.is_late || sums.iter().any(Option::is_some))

@@ -48,6 +48,7 @@ impl Library {
         // Other definitions change as well.
         let revisions = self.rules.values().map(|known| known.0);
         let revisions = revisions.chain(self.tables.values().map(|known| known.0));
+        let revisions = revisions.chain(all.restore_revision());
         let version = revisions.fold(self.rules.len() as u64, |all, one| {
             xxhash_rust::xxh3::xxh3_64_with_seed(&one.to_be_bytes(), all)
         });
@@ -60,7 +61,7 @@ impl Library {
             let of_tenant = tables.entry(at.0).or_default();
             of_tenant.extend(table.clone().map(|table| (at.2.clone(), table)));
         }
-        let mut book = Book::with_tables(version, rules, tables);
+        let mut book = Book::with_tables(version, rules, tables).with_restore(all.restore());
         book.defined = all.version;
         book
     }
@@ -171,7 +172,10 @@ impl Keeper {
                             let is_of_group = track.group.is_some() || group.is_some();
                             rule.is_none_or(|rule| rule.per.is_some() != is_of_group)
                         };
-                        if !book.disabled.contains(&device.tenant) && tracks.all.iter().any(is_gone) {
+                        let has_due_actions = tracks.has_deferred() && !book.restore().is_paused();
+                        if !book.disabled.contains(&device.tenant)
+                            && (has_due_actions || tracks.all.iter().any(is_gone))
+                        {
                             found.push(device);
                         }
                     }

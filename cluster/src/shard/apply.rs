@@ -21,6 +21,7 @@ use super::cache::{Bounds, Held, StateCache};
 use super::census::Census;
 use super::messages;
 use super::packs::{self, OpenPack};
+use super::renumbering::Renumbering;
 use super::rows::{self, Indexed};
 use super::shares;
 use super::tallies::Tallies;
@@ -58,6 +59,7 @@ pub struct ShardApply {
     tallies: Tallies,
     feeds: Feeds,
     groups: Groups,
+    renumbering: Option<Renumbering>,
     index: Arc<SkipIndex>,
     shard: ShardId,
 }
@@ -74,6 +76,7 @@ impl ShardApply {
             tallies: Tallies::read(&*shared.store, shared.space())?,
             feeds: Feeds::read(&*shared.store, shared.space())?,
             groups: Groups::read(&*shared.store, shared.space())?,
+            renumbering: Renumbering::read(&*shared.store, shared.space())?,
             index: shared.index.clone(),
             shard: shared.shard,
         })
@@ -360,6 +363,13 @@ impl Apply for ShardApply {
         }
     }
 
+    fn renumber(&mut self, now: Timestamp, rows: &mut Rows<'_>) -> io::Result<bool> {
+        if let Some(pending) = self.renumbering.take() {
+            self.renumbering = pending.step(now, (&*self.store, &mut self.cache, &mut self.feeds), rows)?;
+        }
+        Ok(self.renumbering.is_some())
+    }
+
     fn has_feeds(&self) -> bool {
         self.feeds.has_begun()
     }
@@ -394,6 +404,7 @@ impl Apply for ShardApply {
         self.tallies = Tallies::read(&*self.store, Space { shard, generation })?;
         self.feeds = Feeds::read(&*self.store, Space { shard, generation })?;
         self.groups = Groups::read(&*self.store, Space { shard, generation })?;
+        self.renumbering = Renumbering::read(&*self.store, Space { shard, generation })?;
         Ok(())
     }
 }

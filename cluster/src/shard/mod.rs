@@ -18,6 +18,7 @@ pub mod packs;
 pub mod presence;
 pub mod proposal_scheduler;
 pub mod reads;
+pub mod renumbering;
 pub mod rows;
 pub mod runtime;
 pub mod search;

@@ -346,8 +346,10 @@ impl Runtime {
         self.lead = Lead::Recovering { attempt };
         let (group, internal) = (self.group.clone(), self.internal.clone());
         let writes_feeds = feed::are_written(&self.env.config, self.env.level.get());
+        let clock = self.env.clock.clone();
         tokio::task::spawn_local(seeded(attempt, async move {
             let ok = group.barrier().await.is_ok() && (!writes_feeds || feed::begin(&group).await);
+            let ok = ok && super::renumbering::complete(&group, &*clock).await;
             if !ok {
                 // A fresh leader refuses proposals until a quorum has answered it once.
                 tokio::time::sleep(Duration::from_millis(5)).await;

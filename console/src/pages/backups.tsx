@@ -6,6 +6,7 @@ import type { Backups as Known } from '../api/types';
 import { bytes, moment, span } from '../format';
 import { useMay } from '../session';
 import { Action, Ago, Badge, Empty, Facts, View } from '../ui/basics';
+import { LastRestore } from './restore';
 
 export function Backups() {
   const may = useMay();
@@ -14,6 +15,7 @@ export function Backups() {
   const drill = body?.last_drill;
   return (
     <View title="Backups" asked={asked} command="holdfast backup list" problem={problem}>
+      <LastRestore />
       {body && !body.depot && (
         <Empty>
           No backup is made. Name a place in every node&apos;s file: <code>[backup] depot = &quot;s3://…&quot;</code>

@@ -453,7 +453,7 @@ fn not_given(why: NotGiven) -> Problem {
     let kind = match &why {
         NotGiven::Changed | NotGiven::Ended(_) => Kind::LinkRefused,
         NotGiven::Missing => Kind::ArtifactNotFound,
-        NotGiven::Absent => Kind::NotReady,
+        NotGiven::Absent | NotGiven::Unavailable => Kind::NotReady,
         NotGiven::Busy => Kind::Overloaded,
         NotGiven::Invalid(_) => Kind::BadParameter,
         NotGiven::Unreadable => Kind::Internal,

@@ -312,6 +312,7 @@ pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
     let status = status(&context).await?;
     let mut view = ClusterView::from(status);
     context.app.since.date(&mut view.worries, now());
+    view.worries.extend(super::restore::warnings(&context.app));
     Ok(HttpResponse::Ok().json(view))
 }
 

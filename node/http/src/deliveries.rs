@@ -28,7 +28,8 @@ pub struct DeliveryView {
     pub rule: String,
     /// `raised`, `cleared` or `woke`.
     pub change: &'static str,
-    /// Kind and name of a destination, as `webhook/pager`; a job, as `job/3fa9…`; empty: the device itself.
+    /// Kind and name of a destination, as `webhook/pager`; a job, as `job/3fa9…`; empty: a method of the device;
+    /// `device/action`: a device action that waits for the resume after a restore.
     pub to: String,
     pub since: String,
     pub died_at: Option<String>,

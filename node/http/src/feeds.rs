@@ -9,7 +9,7 @@ use actors::feed::{FeedId, Record, Topic};
 use actors::id::ShardId;
 use actors::wire::duration;
 use cluster::api::{
-    FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, GROUP_NAME_BYTES_MAX,
+    FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FEED_GAP_MIN, GROUP_NAME_BYTES_MAX,
 };
 use cluster::catalog::DefinitionKind;
 use futures::future::try_join_all;
@@ -250,7 +250,7 @@ pub struct GroupList {
 pub async fn list_groups(context: Context) -> Result<HttpResponse, Problem> {
     let groups = context.app.backend.feed_groups(context.tenant, context.left()).await;
     let groups = groups.map_err(|error| Problem::of_call(error, Ask::Read))?;
-    let ends = ends(&context, groups.iter().flat_map(|(_, group)| group.cursors.keys())).await;
+    let ends = ends(&context, groups.iter().flat_map(|(_, group)| &group.cursors)).await;
     let items = groups
         .into_iter()
         .map(|(key, group)| view(key.name, &group, &ends))
@@ -264,7 +264,7 @@ pub async fn list_groups(context: Context) -> Result<HttpResponse, Problem> {
         (status = 404, description = "Nobody has heard of it")))]
 pub async fn get_group(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
     let (key, group) = find(&context, name.into_inner()).await?;
-    let ends = ends(&context, group.cursors.keys()).await;
+    let ends = ends(&context, group.cursors.iter()).await;
     Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
 }
 
@@ -352,7 +352,7 @@ pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -
     let moved = moved.map_err(|error| Problem::of_call(error, Ask::Write))?;
     moved.map_err(|refused| Problem::new(Kind::ClusterConflict, refused.0))?;
     let (key, group) = find(&context, key.name).await?;
-    let ends = ends(&context, group.cursors.keys()).await;
+    let ends = ends(&context, group.cursors.iter()).await;
     Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
 }
 
@@ -397,15 +397,31 @@ async fn find(context: &Context, name: String) -> Result<(FeedGroupKey, FeedGrou
     Ok((key, group.ok_or_else(missing)?))
 }
 
-pub(super) type Ends = BTreeMap<FeedPart, u64>;
+/// For a partition and an offset in it: the offset plus the count of records after it. That is the end of the partition,
+/// less the gaps that restores have left in its numbers.
+pub(super) type Ends = BTreeMap<(FeedPart, u64), u64>;
 
-pub(super) async fn ends<'a>(context: &Context, parts: impl Iterator<Item = &'a FeedPart>) -> Ends {
-    let parts: std::collections::BTreeSet<FeedPart> = parts.copied().collect();
-    let asks = parts.into_iter().map(|part| async move {
-        let page = ask(context, part, FeedFrom::End, 0, Duration::ZERO).await;
-        Some((part, page.ok()?.end))
+pub(super) async fn ends<'a>(context: &Context, cursors: impl Iterator<Item = (&'a FeedPart, &'a FeedCursor)>) -> Ends {
+    let mut offsets: BTreeMap<FeedPart, Vec<u64>> = BTreeMap::new();
+    cursors.for_each(|(part, cursor)| offsets.entry(*part).or_default().push(cursor.next));
+    let has_gaps = context.app.backend.definitions().restore_revision().is_some();
+    let asks = offsets.into_iter().map(|(part, offsets)| async move {
+        let end = ask(context, part, FeedFrom::End, 0, Duration::ZERO).await.ok()?.end;
+        let mut ends = Vec::new();
+        for next in offsets {
+            let mut lag = end.saturating_sub(next);
+            if has_gaps && lag >= FEED_GAP_MIN {
+                let page = ask(context, part, FeedFrom::Backlog(next), 0, Duration::ZERO)
+                    .await
+                    .ok()?;
+                lag = page.end.saturating_sub(page.from);
+            }
+            ends.push(((part, next), next + lag));
+        }
+        Some(ends)
     });
-    futures::future::join_all(asks).await.into_iter().flatten().collect()
+    let ends = futures::future::join_all(asks).await;
+    ends.into_iter().flatten().flatten().collect()
 }
 
 fn view(name: String, group: &FeedGroup, ends: &Ends) -> GroupView {
@@ -413,7 +429,9 @@ fn view(name: String, group: &FeedGroup, ends: &Ends) -> GroupView {
         topic: part.0.name(),
         shard: part.1 .0,
         next: cursor.next,
-        behind: ends.get(part).map(|end| end.saturating_sub(cursor.next)),
+        behind: ends
+            .get(&(*part, cursor.next))
+            .map(|end| end.saturating_sub(cursor.next)),
     };
     GroupView {
         name,

@@ -91,7 +91,7 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
         }
     };
     let groups: BTreeMap<_, _> = groups.into_iter().collect();
-    let ends = ends(&context, groups.values().flat_map(|group| group.cursors.keys())).await;
+    let ends = ends(&context, groups.values().flat_map(|group| &group.cursors)).await;
     let view = |(name, definition): &(&str, &std::sync::Arc<Definition>)| {
         let group = groups.get(&route::group(context.tenant, name));
         view(name, definition, group, &ends)
@@ -115,7 +115,7 @@ async fn show(context: &Context, name: &str) -> Result<HttpResponse, Problem> {
     let group = context
         .finish(context.app.backend.feed_group(group, context.left()), Ask::Read)
         .await?;
-    let ends = ends(context, group.iter().flat_map(|group| group.cursors.keys())).await;
+    let ends = ends(context, group.iter().flat_map(|group| &group.cursors)).await;
     let view = view(name, definition, group.as_ref(), &ends);
     Ok(HttpResponse::Ok().json(view.ok_or_else(|| missing(name))?))
 }
@@ -243,7 +243,7 @@ fn view(name: &str, definition: &Definition, group: Option<&FeedGroup>, ends: &E
     let parts: Vec<_> = parts.filter(|((topic, _), _)| topic.name() == route.feed).collect();
     let behind = parts
         .iter()
-        .map(|(part, cursor)| Some(ends.get(part)?.saturating_sub(cursor.next)));
+        .map(|(part, cursor)| Some(ends.get(&(**part, cursor.next))?.saturating_sub(cursor.next)));
     let mut told = Told::default();
     parts
         .iter()

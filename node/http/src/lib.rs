@@ -47,6 +47,7 @@ mod probes;
 pub mod problem;
 mod query;
 mod respond;
+mod restore;
 mod rewound;
 mod rewrap;
 mod room;

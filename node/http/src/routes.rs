@@ -15,7 +15,8 @@ use super::problem::{Kind, Problem};
 use super::{
     alarms, artifacts, audit, azure, backups, cluster, configurations, console, copies, credentials, deliveries,
     devices, dps, drills, enrollments, events, feeds, forwards, history, ingest, jobs, leases, membership, messages,
-    methods, node, policies, probes, query, rewrap, rules, series, session, telemetry, tenants, tokens, trials, twin,
+    methods, node, policies, probes, query, restore, rewrap, rules, series, session, telemetry, tenants, tokens,
+    trials, twin,
 };
 
 macro_rules! resources {
@@ -184,6 +185,8 @@ resources! { ApiPaths describes API, api, "/api",
         get Token(BackupRead) => backups::get,
         post Token(BackupWrite) => backups::create
     }
+    "/v1/backups/restore" { get Token(BackupRead) => restore::get }
+    "/v1/backups/resume" { post Token(BackupWrite) => restore::resume }
     "/v1/backups/origin" { get Token(BackupCopy) => copies::origin }
     "/v1/backups/shards/{shard}/reached" { get Token(BackupCopy) => copies::reached }
     "/v1/backups/shards/{shard}/entries" { get Token(BackupCopy) => copies::entries }

@@ -51,6 +51,11 @@ pub enum NotGiven {
     Missing,
     #[error("this node is still fetching the image; ask again in a moment")]
     Absent,
+    #[error(
+        "no connected node has this image: backups contain no firmware, so after a restore an operator must upload it \
+         again with `holdfast artifact add`"
+    )]
+    Unavailable,
     #[error("this node sends images to as many devices as it may; ask again in a moment")]
     Busy,
     #[error("{0}")]
@@ -71,7 +76,7 @@ impl NotGiven {
         match self {
             Self::Changed | Self::Ended(_) => 403,
             Self::Missing => 404,
-            Self::Absent => 503,
+            Self::Absent | Self::Unavailable => 503,
             Self::Busy => 429,
             Self::Invalid(_) => 400,
             Self::Unreadable => 500,
@@ -175,7 +180,11 @@ impl Handout {
         if self.images().get(tenant, id).is_none() || !self.parts.tenants.borrow().is_enabled(tenant) {
             return Err(NotGiven::Missing);
         }
-        self.parts.store.size(id).ok_or(NotGiven::Absent)
+        match self.parts.store.size(id) {
+            Some(size) => Ok(size),
+            None if self.parts.store.is_unavailable(id) => Err(NotGiven::Unavailable),
+            None => Err(NotGiven::Absent),
+        }
     }
 
     /// Takes a place among those who are sent something.

@@ -151,6 +151,9 @@ impl Office {
         if !backend.serves_devices() || !backend.has_feeds() || backend.quarantine().is_some() {
             return;
         }
+        if backend.rules().restore().is_paused() {
+            return;
+        }
         let (definitions, tenants) = (backend.definitions(), backend.tenants().borrow().clone());
         let is_settled = self.settled.as_ref().is_some_and(|(version, former, known)| {
             *version == definitions.version && Arc::ptr_eq(former, &tenants) && Arc::ptr_eq(known, destinations)

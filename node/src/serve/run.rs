@@ -129,6 +129,7 @@ async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, eve
     if cluster.quarantine().is_none() {
         let arbiter = cluster.arbiters().swap_remove(0);
         let cluster = cluster.clone();
+        arbiter.spawn(cluster::restore::run(cluster.clone()));
         arbiter.spawn(cluster::jobs::run(cluster.clone()));
         arbiter.spawn(cluster::rules::run(cluster));
     }

@@ -8,8 +8,10 @@ use super::ledger::TwinOp;
 use super::twin::{is_write, Final};
 use crate::history::Outcome;
 
-/// A restored cluster goes on with numbers of messages at the next multiple of this, and one.
+/// A restored cluster continues with sequence numbers above this …
 const ERA: u64 = 1 << 40;
+/// … at a multiple of this, plus one.
+const STEP: u64 = 1 << 24;
 /// By how much versions of twins are higher in a restored cluster.
 const TWIN_VERSIONS_SKIPPED: u64 = 1 << 20;
 /// The clock of the run and those of the nodes may differ by this. Unit: µs.
@@ -52,10 +54,6 @@ impl Restored {
     }
 }
 
-fn next_era(seq: u64) -> u64 {
-    (seq / ERA + 1) * ERA
-}
-
 pub(super) fn age_of_lost(all: &[Restored], acked_us: u64) -> Option<u64> {
     all.iter().find_map(|restored| restored.age_of_lost(acked_us))
 }
@@ -63,34 +61,30 @@ pub(super) fn age_of_lost(all: &[Restored], acked_us: u64) -> Option<u64> {
 /// Sequence numbers of one device over all lives of its cluster.
 #[derive(Debug, Default)]
 pub(super) struct Eras {
-    /// The last number that is stored of each.
-    ends: Vec<u64>,
+    /// The stored numbers of each.
+    stored: Vec<std::ops::RangeInclusive<u64>>,
+    /// The number before the first one of the present life.
+    base: u64,
 }
 
 impl Eras {
     /// Whether `seq` is where a device goes on after a restore that had `last`.
     pub fn begins(&mut self, seq: u64, last: u64, restores: usize) -> bool {
-        let mut before = last;
-        let left = restores.saturating_sub(self.ends.len());
-        let begins = (0..left).any(|_| {
-            before = next_era(before);
-            seq == before + 1
-        });
+        let begins = self.stored.len() < restores && seq > last.max(ERA) && seq % STEP == 1;
         if begins {
-            self.ends.push(last);
+            self.end(last);
+            self.base = seq - 1;
         }
         begins
     }
 
     pub fn end(&mut self, last: u64) {
-        self.ends.push(last);
+        self.stored.push(self.base..=last);
     }
 
     /// Whether a stored message has this number.
     pub fn has(&self, seq: u64) -> bool {
-        self.ends
-            .iter()
-            .any(|end| next_era(*end) == next_era(seq) && seq <= *end)
+        self.stored.iter().any(|numbers| numbers.contains(&seq))
     }
 }
 
@@ -164,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_device_goes_on_in_the_next_era_once_for_each_restore() {
-        let era = next_era(0);
+        let era = ERA + 5 * STEP;
         let mut eras = Eras::default();
         assert!(!eras.begins(era + 1, 7, 0), "nothing was restored");
         assert!(!eras.begins(9, 7, 1), "a gap");

@@ -282,7 +282,8 @@ impl<'a> Scratch<'a> {
         let is_endless = crate::planted::is(crate::planted::Planted::EndlessShare);
         #[cfg(not(feature = "planted"))]
         let is_endless = false;
-        if self.context.is_over(share.taken_at, order.until) && !is_endless {
+        let is_suspended = self.context.policy.rules.restore().suspends_deadlines(self.now());
+        if self.context.is_over(share.taken_at, order.until) && !is_endless && !is_suspended {
             return self.end_late(share);
         }
         match begun {
@@ -305,7 +306,8 @@ impl<'a> Scratch<'a> {
     }
 
     fn begin_if_it_may(&mut self, order: &Order, share: Share, cause: &Cause) {
-        if order.halt.is_some() || self.context.policy.standing.is_behind || u64::from(share.place) >= order.opened {
+        let is_held = self.context.policy.standing.is_behind || self.context.policy.rules.restore().is_paused();
+        if order.halt.is_some() || is_held || u64::from(share.place) >= order.opened {
             return self.note(share, Why::Turn, order.until, "");
         }
         let registration = self.state.registration.as_ref();
@@ -591,7 +593,8 @@ impl<'a> Scratch<'a> {
             (_, false) => Why::Offline,
         };
         let since = if why == share.why { share.since } else { self.now() };
-        let silence = since.plus_millis(u64::from(order.silence_secs) * 1000);
+        let pause_end = self.context.policy.rules.restore().pause_end(self.now());
+        let silence = since.max(pause_end).plus_millis(u64::from(order.silence_secs) * 1000);
         let is_message = matches!(order.work, Work::Message { .. });
         let due = match (why, share.due) {
             (Why::Called, Some(due)) => due,

@@ -123,8 +123,13 @@ impl Judge<'_> {
             let Some(until) = head.until.filter(|until| *until <= self.clock(rule, &head)) else {
                 return;
             };
-            let is_empty = self.judge(rule, None, (until.minus_millis(size_ms), until));
-            let next = until.plus_millis(hop_ms);
+            let (window, restore) = ((until.minus_millis(size_ms), until), self.rules.restore);
+            let is_incomplete = restore.overlaps_outage(window, self.now);
+            let is_empty = !is_incomplete && self.judge(rule, None, window);
+            let mut next = until.plus_millis(hop_ms);
+            if is_incomplete {
+                next = next.max(Timestamp(restore.outage_end(self.now).0 / hop_ms * hop_ms));
+            }
             let head = Head {
                 until: (!is_empty).then_some(next),
                 ..head

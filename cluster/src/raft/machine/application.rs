@@ -28,6 +28,8 @@ pub const PAYLOAD_FEED: u8 = 4;
 pub const PAYLOAD_CATALOG_VERSION: u8 = 7;
 /// The row that keeps the last such version.
 pub const CATALOG_VERSION_ROW: &[u8] = b"catalog-version";
+/// Followed by the time of a restored shard's first start. From [`actors::level::Level::RESTORE_PAUSE`] on.
+pub const PAYLOAD_RENUMBER: u8 = 9;
 
 /// Where a feed ends, as far as it is applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -93,6 +95,14 @@ pub trait Apply: Send + Sync + 'static {
     /// Changes feeds, or how far somebody has read them; says whether it did.
     fn change_feeds(&mut self, _payload: &[u8], _rows: &mut Rows<'_>) -> bool {
         false
+    }
+
+    /// Moves the next devices of a restored shard to unused numbers; says whether more remain.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    fn renumber(&mut self, _now: Timestamp, _rows: &mut Rows<'_>) -> io::Result<bool> {
+        Ok(false)
     }
 
     /// Whether feeds are written.

@@ -16,6 +16,7 @@ mod state_machine;
 
 pub use application::{
     Apply, FeedEnd, Rows, Telling, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_DIGEST, PAYLOAD_FEED, PAYLOAD_FORGET,
+    PAYLOAD_RENUMBER,
 };
 pub use application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
 pub use digests::{hash_rows, Digest};

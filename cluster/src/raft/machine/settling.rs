@@ -8,7 +8,7 @@ use actors::id::ShardId;
 use actors::wire::codec;
 
 use super::application::{Apply, HeldOps, Rows, PAYLOAD_APP, PAYLOAD_DIGEST, PAYLOAD_FEED, PAYLOAD_FORGET};
-use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
+use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_RENUMBER};
 use super::meta::{GroupMeta, Position};
 use super::shared::GroupShared;
 use crate::raft::types::{term_of, Applied, EntryPayload, LogId, StoredMembership};
@@ -63,6 +63,16 @@ impl Core {
                         held: &mut self.held,
                     };
                     rows.put(rows.space.extra(CATALOG_VERSION_ROW), payload.0[1..].to_vec());
+                }
+                Some(&PAYLOAD_RENUMBER) => {
+                    let mut rows = Rows {
+                        space: self.space(shard),
+                        held: &mut self.held,
+                    };
+                    let now = codec::decode(&payload.0[1..]).map_err(io::Error::other)?;
+                    if !self.app.renumber(now, &mut rows)? {
+                        applied.mismatched.push(0);
+                    }
                 }
                 Some(&PAYLOAD_FORGET) => {
                     let mut rows = Rows {

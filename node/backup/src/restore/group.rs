@@ -4,11 +4,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use actors::device::{DeviceState, RootId};
+use actors::device::RootId;
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use cluster::backup::{receipts_of, roots_of, GroupReplay, GroupRows, Logged, Renewed, Replayed, Restoration};
-use node_base::clock;
 
 use super::{Acknowledged, Compared, Progress, RestoreError, RECEIPTS_MAX};
 use crate::depot::Depot;
@@ -56,7 +55,7 @@ pub(super) struct Done {
 pub(super) async fn restore(
     context: Arc<Context>,
     restoration: &Restoration,
-    plan: ShardPlan,
+    (plan, point): (ShardPlan, Timestamp),
     check: Option<Check>,
 ) -> Result<Done, RestoreError> {
     let first = check.as_ref().map_or(&plan, |check| &check.from);
@@ -72,7 +71,7 @@ pub(super) async fn restore(
     }
     let group = replay(&context, group, plan, &mut receipts).await?;
     let erased = context.erased.clone();
-    let renewed = blocking(move || group.finish(&erased, clock::now())).await?;
+    let renewed = blocking(move || group.finish(&erased, point)).await?;
     Ok(Done {
         renewed,
         compared,
@@ -80,16 +79,14 @@ pub(super) async fn restore(
     })
 }
 
-/// A device of the group as it was.
-pub(super) async fn device(
-    context: Arc<Context>,
+/// The group as it was, to be read.
+pub(super) async fn replayed(
+    context: &Arc<Context>,
     restoration: &Restoration,
     plan: ShardPlan,
-    key: &DeviceKey,
-) -> Result<DeviceState, RestoreError> {
-    let (group, _) = rows(&context, restoration, &plan).await?;
-    let group = replay(&context, group, plan, &mut VecDeque::new()).await?;
-    Ok(group.device(key)?)
+) -> Result<GroupReplay, RestoreError> {
+    let (group, _) = rows(context, restoration, &plan).await?;
+    replay(context, group, plan, &mut VecDeque::new()).await
 }
 
 /// The group as its base has it, and the digest of that.

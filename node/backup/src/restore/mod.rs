@@ -3,19 +3,22 @@
 //! What comes out is a [`Restoration`], of which a new cluster's directories are made. Knows nothing of those.
 
 mod group;
+mod shard_reader;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use actors::device::{DeviceState, RootId};
+use actors::device::RootId;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::backup::{roots_of, Renewed, Restoration};
 use cluster::storage::reserve::disk_free;
 use futures::{StreamExt as _, TryStreamExt as _};
+
+pub use shard_reader::{AccessReport, ShardReader};
 
 use crate::depot::{Depot, DepotError};
 use crate::erasure::erasures;
@@ -104,6 +107,7 @@ pub struct Restored {
     /// Of the newest messages.
     pub receipts: Vec<Acknowledged>,
     pub rows_bytes: u64,
+    pub access: AccessReport,
 }
 
 impl Order {
@@ -130,7 +134,7 @@ impl Order {
         });
         let groups = plan.shards.iter().map(|shard| {
             let check = self.check.then(|| group::Check::of(&survey, shard)).flatten();
-            group::restore(shared.clone(), &restoration, shard.clone(), check)
+            group::restore(shared.clone(), &restoration, (shard.clone(), plan.at), check)
         });
         let groups: Vec<group::Done> = futures::stream::iter(groups)
             .buffer_unordered(AT_ONCE)
@@ -138,7 +142,9 @@ impl Order {
             .await?;
         std::fs::remove_dir_all(&copies)?;
         let roots = std::mem::take(&mut *shared.roots.lock().expect("no holder of this lock panics"));
+        let access = self.access_report(work, &restoration).await;
         Ok(Restored {
+            access,
             restoration,
             groups: groups.iter().map(|done| done.renewed).collect(),
             at: plan.at,
@@ -192,37 +198,6 @@ impl Order {
             gib(needed)
         );
         Err(std::io::Error::new(std::io::ErrorKind::StorageFull, reason).into())
-    }
-
-    /// One device as it was, and when that was. `work` is an empty directory, which is of no use afterwards.
-    ///
-    /// # Errors
-    /// See [`RestoreError`].
-    pub async fn device(&self, work: &Path, key: &DeviceKey) -> Result<(DeviceState, Timestamp), RestoreError> {
-        let survey = survey(&self.depot, &self.history, Scope::Moment(self.to)).await?;
-        let plan = survey.plan(self.to)?;
-        let shard = key.shard(survey.shard_count);
-        let of_shard = plan.shards.into_iter().find(|plan| plan.shard == shard);
-        let of_shard = of_shard.ok_or(Unrestorable::Nothing)?;
-        let copies = work.join("log-objects");
-        std::fs::create_dir_all(&copies)?;
-        let restoration = Restoration::begin(&work.join("state"))?;
-        let context = Arc::new(group::Context {
-            depot: self.depot.clone(),
-            cache: Cache::new(self.depot.clone(), copies),
-            erased: Arc::default(),
-            until: self.to,
-            progress: Arc::default(),
-            roots: Mutex::default(),
-        });
-        let device = group::device(context, &restoration, of_shard, key).await?;
-        let erased = erasures(&self.depot, &self.cluster_id).await?;
-        let erased = erased.into_iter().find(|(erased, _)| erased == key).map(|(_, at)| at);
-        let created = device.registration.as_ref().map(|registration| registration.created_at);
-        match (created, erased) {
-            (Some(created), Some(erased)) if created <= erased => Err(RestoreError::Erased(erased)),
-            _ => Ok((device, plan.at)),
-        }
     }
 }
 

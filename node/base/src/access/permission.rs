@@ -47,7 +47,7 @@ permissions! {
     NodeWrite = "node:write";
     /// Which moments can be restored, and when that was last tried.
     BackupRead = "backup:read";
-    /// New copies of everything in the cluster's own depot.
+    /// New copies of everything in the cluster's own depot; resuming after a restore.
     BackupWrite = "backup:write";
     /// Copies of everything, of all tenants, to wherever whoever asks wants them.
     BackupCopy = "backup:copy";

@@ -126,6 +126,8 @@ metrics_table! {
         "Objects this node has written into the depot: log, base, or reached (how far it came).";
     BACKUP_BYTES Counter "holdfast_backup_bytes_total" ["kind"] "bytes"
         "Bytes of those objects; a log object counts each time it is written anew.";
+    RESTORE_PAUSED Gauge "holdfast_restore_paused" [] "1"
+        "1 from a restore until `holdfast backup resume`: jobs, routes, notifications and the actions of rules are paused.";
     BACKUP_SPOOL_BYTES Gauge "holdfast_backup_spool_bytes" [] "bytes"
         "Bytes that wait in files because the depot takes none.";
     ARTIFACTS_BYTES Counter "holdfast_artifacts_bytes_total" ["way"] "bytes"

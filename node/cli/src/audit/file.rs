@@ -28,10 +28,13 @@ struct Opening {
 }
 
 /// What --save-heads writes.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Heads {
-    chains: Vec<ChainView>,
+pub struct Heads {
+    pub chains: Vec<ChainView>,
+    /// The start of the newest restore in the log. Only a later restore can explain a head that does not match.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_restore_ms: Option<actors::time::Timestamp>,
 }
 
 /// A file that was not there before, and is there once it is whole; only its owner may read it.
@@ -179,21 +182,19 @@ pub fn read(path: &Path, reader: &mut dyn Reader) -> Result<(), Failure> {
 
 /// # Errors
 /// As [`read`].
-pub fn read_heads(path: &Path) -> Result<Vec<ChainView>, Failure> {
+pub fn read_heads(path: &Path) -> Result<Heads, Failure> {
     let text = std::fs::read_to_string(path).map_err(|error| disk(path, "read", &error))?;
-    let heads: Heads = parse(&text).map_err(|reason| bad_line(path, 1, reason))?;
-    Ok(heads.chains)
+    parse(&text).map_err(|reason| bad_line(path, 1, reason))
 }
 
 /// Replaces the file at once.
 ///
 /// # Errors
 /// `Disk`.
-pub fn write_heads(path: &Path, chains: Vec<ChainView>) -> Result<(), Failure> {
-    let heads = Heads { chains };
+pub fn write_heads(path: &Path, heads: &Heads) -> Result<(), Failure> {
     let written = (|| {
         let mut file = NamedTempFile::new_in(directory(path))?;
-        serde_json::to_writer(&mut file, &heads)?;
+        serde_json::to_writer(&mut file, heads)?;
         file.as_file().sync_all()?;
         file.persist(path).map(drop).map_err(|error| error.error)
     })();

@@ -2,6 +2,7 @@
 
 mod file;
 mod newest;
+mod restores;
 mod source;
 mod verify;
 
@@ -180,10 +181,11 @@ async fn read(client: &Client, reader: &mut dyn source::Reader, progress: &mut P
 async fn check(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     let remembered = match &args.heads {
         Some(path) => file::read_heads(path)?,
-        None => Vec::new(),
+        None => file::Heads::default(),
     };
-    let knows_nothing = remembered.is_empty();
-    let mut judge = verify::Judge::new(remembered);
+    let knows_nothing = remembered.chains.is_empty();
+    let restores = restores::Restores::after(remembered.last_restore_ms);
+    let mut judge = verify::Judge::new(remembered.chains, restores);
     let mut progress = Progress::new();
     let mut nodes = verify::Nodes::default();
     let (heads, records) = match &args.file {
@@ -203,18 +205,31 @@ async fn check(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     drop(progress);
     let chains = heads.len();
     if let Some(path) = &args.save_heads {
-        file::write_heads(path, heads)?;
+        let heads = file::Heads {
+            chains: heads,
+            last_restore_ms: judge.restores.newest(),
+        };
+        file::write_heads(path, &heads)?;
     }
+    let restored_to = judge.restores.point().map(node_base::stamp::text);
     if output == Output::Json {
         output::json(&json!({
             "sound": true, "chains": chains, "records": records,
             "compared_with_nodes": nodes.compared, "nodes_not_compared": nodes.silent,
+            "restored_to": restored_to, "chains_rolled_back": judge.rolled_back,
         }));
         return Ok(());
     }
     output::line(&format!(
         "{records} records of {chains} chains are as they were written"
     ));
+    if let Some(point) = restored_to.filter(|_| !judge.rolled_back.is_empty()) {
+        output::line(&format!(
+            "a restore to {point} discarded later records, so the saved heads of these chains cannot be compared: {}; \
+             confirm that this restore was intended, then save new heads",
+            judge.rolled_back.join(", ")
+        ));
+    }
     if !nodes.compared.is_empty() {
         output::line(&format!("the replicas of nodes {} say the same", nodes.list()));
     }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cluster::audit::verify::{Checker, Fault, Given};
+use cluster::audit::verify::{Checker, Fault, Given, Wrong};
 use cluster::audit::{ChainId, Hash, Head, Kind, Record, GENESIS};
 use node_base::view::audit::{ChainItem, ChainView};
 
 use actors::time::Timestamp;
 
 use super::file::violation;
+use super::restores::Restores;
 use super::source::{self, Reader};
 use crate::api::Client;
 use crate::failure::{Exit, Failure};
@@ -35,12 +36,19 @@ pub struct Judge {
     /// Replicas that will be compared: the chains of each node.
     replicas: BTreeMap<u64, BTreeMap<String, ChainView>>,
     chains: Vec<Judged>,
+    pub restores: Restores,
+    /// Chains whose saved head a restore has discarded.
+    pub rolled_back: Vec<String>,
 }
 
 struct Judged {
     head: ChainView,
     /// `None` once it has judged.
     checker: Option<Checker>,
+    /// The same check without the saved head, if there is one.
+    unanchored: Option<Checker>,
+    /// The number of the saved head, and the time of the record that has it today.
+    saved: (u64, Option<Timestamp>),
     records: usize,
     /// Hashes of the records where replicas begin and end.
     hashes: BTreeMap<u64, String>,
@@ -63,6 +71,11 @@ impl Reader for Judge {
         let ends = of_replicas.filter_map(|own| shared(chain, own));
         let begun = Judged {
             head: chain.clone(),
+            saved: (known.first().map_or(0, |(seq, _)| *seq), None),
+            unanchored: match known.is_empty() {
+                true => None,
+                false => Some(Checker::new(chain_id(&chain.chain)?, head(chain)?, Vec::new())),
+            },
             checker: Some(Checker::new(chain_id(&chain.chain)?, head(chain)?, known)),
             records: 0,
             hashes: ends
@@ -79,9 +92,14 @@ impl Reader for Judge {
         let mut chains = self.chains.iter_mut().rev();
         if let Some(chain) = chains.find(|chain| chain.head.chain == item.chain) {
             chain.records += 1;
-            if let Some(checker) = &mut chain.checker {
-                checker.take(&given(item)?);
+            let given = given(item)?;
+            for checker in chain.checker.iter_mut().chain(&mut chain.unanchored) {
+                checker.take(&given);
             }
+            if item.seq == chain.saved.0 {
+                chain.saved.1 = Some(given.record.at);
+            }
+            self.restores.take(item);
             if let Some(hash) = chain.hashes.get_mut(&item.seq) {
                 hash.clone_from(&item.hash);
             }
@@ -92,9 +110,10 @@ impl Reader for Judge {
 
 impl Judge {
     /// `remembered` is where chains ended when they were last checked.
-    pub fn new(remembered: Vec<ChainView>) -> Self {
+    pub fn new(remembered: Vec<ChainView>, restores: Restores) -> Self {
         Self {
             remembered,
+            restores,
             ..Self::default()
         }
     }
@@ -125,12 +144,23 @@ impl Judge {
     pub fn end(&mut self) -> Result<(Vec<ChainView>, usize), Failure> {
         for known in &self.remembered {
             if known.last > 0 && !self.chains.iter().any(|chain| chain.head.chain == known.chain) {
+                if self.restores.explains(None) {
+                    self.rolled_back.push(known.chain.clone());
+                    continue;
+                }
                 let why = format!("it had {} records when it was last checked", known.last);
                 return Err(violation(format!("chain {} is gone", known.chain)).because(why));
             }
         }
         for chain in &mut self.chains {
-            let judged = chain.checker.take().map_or(Ok(()), Checker::end);
+            let mut judged = chain.checker.take().map_or(Ok(()), Checker::end);
+            let is_mismatch = |fault: &Fault| matches!(fault.what, Wrong::NotRemembered | Wrong::Cut { .. });
+            if judged.as_ref().is_err_and(is_mismatch) && self.restores.explains(chain.saved.1) {
+                if let Some(unanchored) = chain.unanchored.take() {
+                    judged = unanchored.end();
+                    self.rolled_back.push(chain.head.chain.clone());
+                }
+            }
             judged.map_err(|fault| told(&fault, ""))?;
         }
         let heads = self.chains.iter().map(|chain| chain.head.clone()).collect();

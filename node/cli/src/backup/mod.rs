@@ -3,10 +3,12 @@
 mod anew;
 mod create;
 mod depot;
+mod device_writer;
+mod devices;
 mod drill;
 mod list;
 mod moment;
-mod one_device;
+mod pause;
 mod remote;
 mod restore;
 mod this_node;
@@ -34,11 +36,14 @@ pub enum BackupCommand {
         after_help = "Examples:\n  holdfast backup verify --config /etc/holdfast/node.toml\n  holdfast backup verify --from /mnt/backup --root-key-file root.key"
     )]
     Verify(verify::VerifyArgs),
-    /// Make a new cluster of a backup, or bring one device back into the running one
+    /// Make a new cluster of a backup, or restore devices into the running one
     #[command(
         after_help = "Examples:\n  holdfast backup restore --from /mnt/backup --nodes 3 --dir /srv/fleet\n  holdfast backup restore --from /mnt/backup --to 2026-12-23T11:55:00Z --dir /srv/fleet\n  holdfast backup restore --device lamp-1 --to 2026-12-23T11:55:00Z --dir /tmp/hf"
     )]
     Restore(restore::RestoreArgs),
+    /// Resume jobs, routes, notifications and the actions of rules after a restore
+    #[command(after_help = "Example:\n  holdfast backup resume --dir /srv/fleet")]
+    Resume(super::device::Target),
     /// Restore on trial into a scratch cluster, compare, and delete it again
     #[command(
         after_help = "Examples:\n  holdfast backup drill --config /etc/holdfast/node.toml\n  holdfast backup drill --from /mnt/backup --to 2026-12-23T11:55:00Z"
@@ -54,6 +59,7 @@ pub async fn run(command: BackupCommand, output: Output) -> Result<(), Failure> 
         BackupCommand::List(args) => list::run(args, output).await,
         BackupCommand::Verify(args) => verify::run(args, output).await,
         BackupCommand::Restore(args) => restore::run(args, output).await,
+        BackupCommand::Resume(target) => pause::resume(&target, output).await,
         BackupCommand::Drill(args) => drill::run(args, output).await,
     }
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::anew::{root_key, Anew};
 use super::moment::{unrestored, watched, Moment};
 use super::this_node::{self, ThisNode};
-use super::{mib, one_device};
+use super::{devices, mib, pause};
 use crate::cluster::DEFAULT_BASE_PORT;
 use crate::device::Target;
 use crate::failure::{Exit, Failure};
@@ -26,9 +26,8 @@ use crate::typed;
 pub struct RestoreArgs {
     #[command(flatten)]
     moment: Moment,
-    /// Only this device: its registration, credentials, tags and desired properties, into the running cluster
-    #[arg(long, value_name = "ID", value_parser = typed::word, conflicts_with_all = ["nodes", "base_port"])]
-    device: Option<String>,
+    #[command(flatten)]
+    devices: devices::Selection,
     /// Number of nodes of the new cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     nodes: u16,
@@ -37,7 +36,7 @@ pub struct RestoreArgs {
     base_port: u16,
     /// Into the data directory of the node that --config describes, instead of a new local cluster: run it on every
     /// machine with the same --to, then start the nodes
-    #[arg(long, conflicts_with_all = ["device", "nodes", "base_port", "root_key_file"])]
+    #[arg(long, conflicts_with_all = ["device", "devices", "condition", "nodes", "base_port", "root_key_file"])]
     this_node: bool,
     /// File with the root key of the former cluster [default: where its nodes had it, if it is still there]
     #[arg(long, value_name = "FILE", value_parser = typed::path())]
@@ -50,14 +49,9 @@ pub struct RestoreArgs {
 }
 
 pub async fn run(args: RestoreArgs, output: Output) -> Result<(), Failure> {
-    if let Some(device) = &args.device {
-        return one_device::run(
-            device,
-            (&args.moment, args.root_key_file.as_deref()),
-            &args.target,
-            output,
-        )
-        .await;
+    if !args.devices.is_empty() {
+        let source = (&args.moment, args.root_key_file.as_deref());
+        return devices::run(&args.devices, source, &args.target, output).await;
     }
     if args.target.url.is_some() && std::env::var_os("HOLDFAST_URL").is_none() {
         return Err(Failure::new(Exit::Usage, "--url names a running cluster")
@@ -140,6 +134,7 @@ struct Done {
     devices: u64,
     rows: u64,
     began: Instant,
+    access: node_backup::restore::AccessReport,
 }
 
 impl Done {
@@ -149,6 +144,7 @@ impl Done {
             devices: restored.groups.iter().map(|group| group.devices).sum(),
             rows: restored.rows_bytes,
             began,
+            access: restored.access.clone(),
         }
     }
 
@@ -157,11 +153,13 @@ impl Done {
         match output {
             Output::Json => output::json(&json!({
                 "dir": dir, "restored_to": at, "devices": self.devices, "rows_bytes": self.rows, "seconds": secs,
+                "paused": true, "access": pause::access_json(&self.access),
             })),
             Output::Table => output::line(&format!(
-                "{} devices as of {at}, {} of rows in {secs:.0} s\n{next}",
+                "{} devices as of {at}, {} of rows in {secs:.0} s\n{}\n{next}",
                 self.devices,
-                mib(self.rows)
+                mib(self.rows),
+                pause::notice(&self.access)
             )),
         }
     }

@@ -15,6 +15,7 @@ mod reload;
 mod remove;
 mod repair;
 mod repair_remote;
+mod restore;
 mod rewrap;
 mod scrub;
 mod status;

@@ -2,7 +2,7 @@
 
 mod devices;
 pub(super) mod document;
-mod ids;
+pub(super) mod ids;
 mod run;
 mod shown;
 mod watch;

@@ -196,7 +196,15 @@ async fn views(context: &Context, jobs: Vec<(JobId, Arc<Job>)>) -> Result<Vec<Jo
     let tallies = context.app.backend.tallies(asked, context.left());
     let tallies = context.finish(tallies, Ask::Read).await?;
     let views = jobs.iter().zip(&tallies);
-    Ok(views.map(|((id, job), tally)| JobView::new(*id, job, tally)).collect())
+    let restore = context.app.backend.definitions().restore();
+    let views = views.map(|((id, job), tally)| {
+        let mut view = JobView::new(*id, job, tally);
+        if job.is_held_by(restore) && job.stage != cluster::catalog::jobs::Stage::Paused {
+            (view.state, view.why) = ("paused", super::restore::JOB_PAUSED.to_owned());
+        }
+        view
+    });
+    Ok(views.collect())
 }
 
 #[utoipa::path(get, path = "/api/v1/jobs/{id}", tag = "jobs", operation_id = "getJob",

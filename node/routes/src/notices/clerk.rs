@@ -98,12 +98,13 @@ impl Desk {
         if !backend.caught_up() || backend.quarantine().is_some() {
             return;
         }
-        if backend.leader(ShardId::CATALOG) != Some(backend.node()) {
+        if backend.leader(ShardId::CATALOG) != Some(backend.node()) || backend.rules().restore().is_paused() {
             return posts.clear();
         }
         // Before what is owed: the devices of a job that is addressed here are not among those.
         let jobs = backend.jobs();
-        let dues = self.collect(&mut memory.places).await;
+        let mut dues = self.collect(&mut memory.places).await;
+        dues.retain(|due| !due.owed.is_deferred());
         let (for_jobs, dues): (Vec<Due>, Vec<Due>) = dues.into_iter().partition(|due| due.owed.is_job());
         let mut by_address: BTreeMap<Address, Vec<Due>> = BTreeMap::new();
         for due in dues {
@@ -182,13 +183,14 @@ impl Desk {
     /// Gives up what nobody took for too long.
     async fn bury(&self, dues: Vec<Due>) -> Vec<Due> {
         let now = now();
+        let pause_end = self.backend.rules().restore().pause_end(now);
         let is_old = |due: &Due| {
             let patience = if due.owed.to.is_empty() {
                 CALL_PATIENCE_MS
             } else {
                 PATIENCE_MS
             };
-            due.owed.at.plus_millis(patience) < now
+            due.owed.at.max(pause_end).plus_millis(patience) < now
         };
         let (old, fresh): (Vec<Due>, Vec<Due>) = dues.into_iter().partition(is_old);
         if !old.is_empty() {

@@ -1,0 +1,164 @@
+//! Finds the access that a restore grants again: what is valid at the restore point, and was revoked, disabled, deleted
+//! or given other keys in a later state of the same backup.
+
+use std::io;
+
+use actors::device::{Credentials, DeviceState, Key, Registration, Status};
+use actors::id::{ShardId, TenantId};
+use actors::time::Timestamp;
+use actors::wire::codec;
+use serde::Serialize;
+
+use super::restoration::GENERATION;
+use super::{GroupReplay, Restoration};
+use crate::catalog::restore::Grants;
+use crate::storage::keys::{self, KeyRange, Space};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RevertedKind {
+    Token,
+    Policy,
+    Enrollment,
+    Tenant,
+    Device,
+}
+
+/// One change that a restore undoes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Reverted {
+    pub kind: RevertedKind,
+    /// The tenant's name; `None` for a token of the whole cluster.
+    pub tenant: Option<String>,
+    pub id: String,
+    /// Name and role of a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// What happened after the restore point: `revoked`, `deleted`, `disabled` or `credentials changed`.
+    pub change: &'static str,
+}
+
+const CREDENTIALS_CHANGED: &str = "credentials changed";
+
+impl Restoration {
+    /// Compares a restored group with `later`, a later state of it. The catalog must be restored already. Tokens that
+    /// have expired by `now` are left out.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn reverted(&self, later: &GroupReplay, now: Timestamp) -> io::Result<Vec<Reverted>> {
+        let restored = Grants::read(&*self.store)?;
+        let (later_space, later_view) = later.shared.pinned()?;
+        let shard = later.shard();
+        if shard == ShardId::CATALOG {
+            return Ok(of_catalog(&restored, &Grants::read(&*later.shared.store)?, now));
+        }
+        let registration = |core: &[u8]| {
+            let state = codec::decode::<DeviceState>(core).map_err(io::Error::other)?;
+            io::Result::Ok(state.registration)
+        };
+        let mut found = Vec::new();
+        let mut compare = |row: &[u8], core: &[u8]| -> io::Result<()> {
+            let (Some(key), Some(before)) = (keys::parse_device(row), registration(core)?) else {
+                return Ok(());
+            };
+            let after = later_view.get(&later_space.device(&key))?;
+            let after = after.map(|core| registration(&core)).transpose()?.flatten();
+            let changes = of_device(&before, after.as_ref()).into_iter();
+            let id = key.device.as_str();
+            found.extend(changes.map(|change| entry(&restored, (RevertedKind::Device, key.tenant, id), change)));
+            Ok(())
+        };
+        let generation = GENERATION;
+        let KeyRange { from, to } = Space { shard, generation }.devices();
+        let mut outcome = Ok(());
+        self.store.view().scan(&from, &to, &mut |row, core| {
+            outcome = compare(row, core);
+            outcome.is_ok()
+        })?;
+        outcome.map(|()| found)
+    }
+}
+
+fn entry(restored: &Grants, (kind, tenant, id): (RevertedKind, TenantId, &str), change: &'static str) -> Reverted {
+    Reverted {
+        kind,
+        tenant: restored.tenants.get(tenant).map(|tenant| tenant.name.clone()),
+        id: id.to_owned(),
+        name: None,
+        change,
+    }
+}
+
+fn of_device(before: &Registration, after: Option<&Registration>) -> Vec<&'static str> {
+    let is_enabled = before.status == Status::Enabled;
+    let Some(after) = after else {
+        return Vec::from_iter(is_enabled.then_some("deleted"));
+    };
+    let same_credentials = match (before.credentials.as_deref(), after.credentials.as_deref()) {
+        (
+            Some(Credentials::Keys { primary, secondary }),
+            Some(Credentials::Keys {
+                primary: later_primary,
+                secondary: later_secondary,
+            }),
+        ) => still_valid([primary, secondary], [later_primary, later_secondary]),
+        (before, after) => before == after,
+    };
+    let disabled = (is_enabled && after.status == Status::Disabled).then_some("disabled");
+    let changed = (!same_credentials).then_some(CREDENTIALS_CHANGED);
+    disabled.into_iter().chain(changed).collect()
+}
+
+/// Compares digests, because rotating the root key changes the stored bytes of every key.
+fn still_valid(before: [&Key; 2], after: [&Key; 2]) -> bool {
+    let after = after.map(Key::digest);
+    before.iter().all(|key| after.contains(&key.digest()))
+}
+
+fn of_catalog(restored: &Grants, later: &Grants, now: Timestamp) -> Vec<Reverted> {
+    let mut found = Vec::new();
+    for (id, token) in &restored.access.tokens {
+        if token.expires > now && !later.access.tokens.contains_key(id) {
+            let tenant = token.tenant.unwrap_or(crate::audit::CLUSTER);
+            found.push(Reverted {
+                name: Some(format!("{} ({})", token.name, token.role)),
+                ..entry(restored, (RevertedKind::Token, tenant, id), "revoked")
+            });
+        }
+    }
+    for (at, policy) in &restored.access.policies {
+        let change = match later.access.policies.get(at) {
+            None => "deleted",
+            Some(after) if still_valid([&policy.primary, &policy.secondary], [&after.primary, &after.secondary]) => {
+                continue
+            }
+            Some(_) => CREDENTIALS_CHANGED,
+        };
+        found.push(entry(restored, (RevertedKind::Policy, at.0, &at.1), change));
+    }
+    for (at, group) in restored.catalog.enrollments.iter().filter(|(_, group)| group.enabled) {
+        let change = match later.catalog.enrollments.get(at) {
+            None => "deleted",
+            Some(after) if !after.enabled => "disabled",
+            Some(after)
+                if still_valid([&group.primary, &group.secondary], [&after.primary, &after.secondary])
+                    && group.authorities.iter().all(|known| after.authorities.contains(known)) =>
+            {
+                continue
+            }
+            Some(_) => CREDENTIALS_CHANGED,
+        };
+        found.push(entry(restored, (RevertedKind::Enrollment, at.0, &at.1), change));
+    }
+    for tenant in restored.tenants.all() {
+        if tenant.enabled && !later.tenants.is_enabled(tenant.id) {
+            found.push(entry(
+                restored,
+                (RevertedKind::Tenant, tenant.id, &tenant.name),
+                "disabled",
+            ));
+        }
+    }
+    found
+}

@@ -1,0 +1,121 @@
+//! The [`RestoreState`] in the catalog: one definition that a restore writes, and that the first start and the resume
+//! update (`docs/adr/0069`).
+
+use std::io;
+
+use actors::level::Level;
+use actors::restore::RestoreState;
+use actors::time::Timestamp;
+use actors::wire::codec;
+
+use super::jobs::{Stage, Touched};
+use super::{
+    job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, Definitions, Job, LEVEL_ROW,
+};
+use crate::audit::CLUSTER;
+use crate::raft::machine::{GroupShared, Rows};
+
+fn key() -> DefinitionKey {
+    (CLUSTER, DefinitionKind::Restore, "state".to_owned())
+}
+
+impl Definitions {
+    /// The last restore. A record that cannot be parsed counts as paused.
+    pub fn restore(&self) -> RestoreState {
+        self.get(&key()).map_or_else(RestoreState::default, |record| {
+            serde_json::from_str(&record.text).unwrap_or(RestoreState::paused(Timestamp(0)))
+        })
+    }
+
+    /// The revision of [`Self::restore`]; `None`: the cluster was never restored.
+    pub fn restore_revision(&self) -> Option<u64> {
+        self.get(&key()).map(|record| record.revision)
+    }
+
+    /// The change that stores `state`. It is refused if the state has changed since `self`.
+    pub fn restore_update(&self, state: RestoreState) -> DefinitionChange {
+        DefinitionChange::Put {
+            at: key(),
+            text: serde_json::json!(state).to_string(),
+            changed: Timestamp(0),
+            changed_by: String::new(),
+            if_revision: Some(self.restore_revision().unwrap_or(0)),
+        }
+    }
+}
+
+impl Job {
+    /// Whether the pause after a restore holds the job. An operator can still stop it.
+    pub fn is_held_by(&self, restore: RestoreState) -> bool {
+        restore.is_paused() && matches!(self.stage, Stage::Addressing | Stage::Running | Stage::Paused)
+    }
+
+    /// Moves deadline and soak time by as long as the job could not run.
+    fn extend(&mut self, restored_to: Timestamp, resumed_at: Timestamp) {
+        let idle_ms = resumed_at.0.saturating_sub(restored_to.max(self.created).0);
+        self.plan.until = self.plan.until.plus_millis(idle_ms);
+        if let Some(since) = self.proven_since.as_mut().filter(|since| **since != Self::ADVANCED) {
+            *since = since.plus_millis(idle_ms);
+        }
+    }
+}
+
+impl CatalogApply {
+    /// Extends the unfinished jobs if the definition that just changed is a resume.
+    pub(super) fn extend_jobs_on_resume(&mut self, changed: &DefinitionKey, rows: &mut Rows<'_>) {
+        if changed.1 != DefinitionKind::Restore {
+            return;
+        }
+        // A resume is the last update of the record: it is accepted only after the start was recorded.
+        let state = self.definitions.restore();
+        let Some((restored_to, resumed_at)) = state.restored_to.zip(state.resumed_at) else {
+            return;
+        };
+        let live: Vec<_> = self.jobs.live().map(|(at, job)| (at, Job::clone(job))).collect();
+        let mut touched = Touched::default();
+        for (at, mut job) in live {
+            job.extend(restored_to, resumed_at);
+            self.jobs.put_job(at, job);
+            touched.jobs.push(at);
+        }
+        self.jobs.version += 1;
+        job_rows::write(&self.jobs, &touched, rows);
+    }
+}
+
+/// Marks a restored catalog as paused, and raises its feature level so that no program ignores the pause. Only for a
+/// group that does not run. Every machine that restores the same point writes the same bytes.
+///
+/// # Errors
+/// The disk failed or holds damaged bytes.
+pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<()> {
+    let mut definitions = Definitions::read(shared)?;
+    let change = definitions.restore_update(RestoreState::paused(restored_to));
+    let changed = definitions.apply(change);
+    let changed = changed.ok_or_else(|| io::Error::other("the catalog refused the record of the restore"))?;
+    let level = rows::read::<Level>(shared, LEVEL_ROW)?.max(Level::RESTORE_PAUSE);
+    shared.write(Rows::collect(shared.space(), |rows| {
+        definitions.write(&changed, rows);
+        rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&level));
+        Ok(())
+    })?)
+}
+
+/// What grants access, as a catalog that does not run stores it.
+pub(crate) struct Grants {
+    pub access: super::Access,
+    pub tenants: super::Tenants,
+    pub catalog: super::Catalog,
+}
+
+impl Grants {
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn read(store: &dyn crate::storage::StateStore) -> io::Result<Self> {
+        Ok(Self {
+            access: super::row_on_disk(store, super::ACCESS_ROW)?,
+            tenants: super::row_on_disk(store, super::TENANTS_ROW)?,
+            catalog: super::on_disk(store)?,
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! Moves the counters of a restored shard to numbers that no earlier cluster has used, before the shard first serves.
+//!
+//! The restore only marks the shard. Its first leader proposes the time from which the numbers are derived, so all
+//! replicas agree although each machine restored itself, and two restores of one backup differ (`docs/adr/0069`).
+
+use std::io;
+use std::time::Duration;
+
+use actors::device::{after_restore, DeviceState};
+use actors::id::DeviceKey;
+use actors::time::{Clock, Timestamp};
+use actors::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use super::cache::StateCache;
+use super::messages;
+use super::rows::{self, invalid, Indexed};
+use crate::feed::Feeds;
+use crate::raft::group::Group;
+use crate::raft::machine::Rows;
+use crate::storage::keys::{self, KeyRange, Space};
+use crate::storage::{StateStore, StateView};
+
+/// Exists while the shard is not completely renumbered.
+const ROW: &[u8] = b"renumbering";
+/// Devices renumbered by one log entry.
+const DEVICES_MAX: usize = 2_048;
+
+/// Progress of the renumbering, equal on every replica.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Renumbering {
+    /// The first device that is not renumbered yet; `None`: nothing is.
+    next: Option<DeviceKey>,
+}
+
+impl Renumbering {
+    /// Marks a restored shard.
+    pub fn request(rows: &mut Rows<'_>) {
+        rows.put(rows.space.extra(ROW), codec::encode(&Self::default()));
+    }
+
+    /// `None`: nothing is to be renumbered.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn read(store: &dyn StateStore, space: Space) -> io::Result<Option<Self>> {
+        let row = store.get(&space.extra(ROW))?;
+        row.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
+    }
+
+    /// Renumbers the next devices, and with the first of them the feeds. Returns what remains.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub(super) fn step(
+        self,
+        now: Timestamp,
+        (store, cache, feeds): (&dyn StateStore, &mut StateCache, &mut Feeds),
+        rows: &mut Rows<'_>,
+    ) -> io::Result<Option<Self>> {
+        let (space, view) = (rows.space, store.view());
+        let KeyRange { mut from, to } = space.devices();
+        match &self.next {
+            Some(next) => from = space.device(next),
+            None => feeds.renumber(now, rows),
+        }
+        // The shard has not served yet, so the store has every device, whatever this replica has settled.
+        let mut devices = Vec::new();
+        view.scan(&from, &to, &mut |row, _| {
+            devices.extend(keys::parse_device(row));
+            devices.len() <= DEVICES_MAX
+        })?;
+        let next = (devices.len() > DEVICES_MAX).then(|| devices.pop()).flatten();
+        for key in &devices {
+            let load = || rows::load(store, space, key);
+            cache.with(key, load, |held| {
+                (renumber(&*view, key, &mut held.state, now, rows), true)
+            })??;
+        }
+        let rest = next.map(|next| Self { next: Some(next) });
+        match &rest {
+            Some(rest) => rows.put(space.extra(ROW), codec::encode(rest)),
+            None => rows.delete(space.extra(ROW)),
+        }
+        Ok(rest)
+    }
+}
+
+/// Has the shard renumbered if a restore marked it. `false`: this node does not lead it, or its disk failed.
+pub async fn complete(group: &Group, clock: &dyn Clock) -> bool {
+    match Renumbering::read(&*group.shared.store, group.shared.space()) {
+        Ok(None) => return true,
+        Ok(Some(_)) => {}
+        Err(error) => {
+            tracing::error!(shard = %group.shard, %error, "failed to read whether the shard was restored");
+            return false;
+        }
+    }
+    // Numbers are derived from whole seconds, and an earlier restore may have served in this one.
+    tokio::time::sleep(Duration::from_millis(1_000 - clock.now().0 % 1_000)).await;
+    let now = clock.now();
+    loop {
+        match group.renumber(now).await {
+            Ok(committed) if committed.mismatched.is_empty() => {}
+            outcome => return outcome.is_ok(),
+        }
+    }
+}
+
+fn renumber(
+    view: &dyn StateView,
+    key: &DeviceKey,
+    state: &mut DeviceState,
+    now: Timestamp,
+    rows: &mut Rows<'_>,
+) -> io::Result<()> {
+    let before = Indexed::of(state);
+    state.restored(now);
+    before.update(&Indexed::of(state), key, rows);
+    let Some(queue) = state.messages.as_deref_mut().filter(|queue| queue.last_feedback > 0) else {
+        return Ok(());
+    };
+    // A reader that continues at its old position gets all retained feedback again, under new numbers.
+    let shift = after_restore(queue.last_feedback, now) - queue.trimmed_feedback;
+    let space = rows.space;
+    let KeyRange { from, to } = space.feedback_of(key);
+    view.scan(&from, &to, &mut |row, value| {
+        if let Some(seq) = keys::parse_feedback_seq(row) {
+            rows.delete(row.to_vec());
+            rows.put(space.feedback(key, seq + shift), value.to_vec());
+        }
+        true
+    })?;
+    queue.last_feedback += shift;
+    queue.trimmed_feedback += shift;
+    messages::write_head(state, key, rows);
+    Ok(())
+}

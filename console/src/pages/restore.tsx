@@ -1,0 +1,43 @@
+/** The pause after a restore, and the firmware images that a restore does not bring back. */
+
+import { ask } from '../api/ask';
+import { useAsk } from '../api/hooks';
+import { moment } from '../format';
+import { useMay } from '../session';
+import { Action, Panel } from '../ui/basics';
+
+interface RestoreState {
+  paused: boolean;
+  restored_to: string | null;
+  resumed_at: string | null;
+  missing_artifacts: { tenant: string; artifact: string; name: string }[];
+}
+
+export function LastRestore() {
+  const may = useMay();
+  const { body, again } = useAsk<RestoreState>({ path: '/api/v1/backups/restore' }, 5_000);
+  if (!body?.restored_to) return null;
+  return (
+    <Panel title={`Restored to ${moment(body.restored_to)}`}>
+      {body.paused && (
+        <p className="trouble" role="alert">
+          Jobs, routes, notifications and the actions of rules are paused. Stop the jobs that must not run again, then resume.
+        </p>
+      )}
+      {body.resumed_at && <p>Resumed at {moment(body.resumed_at)}.</p>}
+      {body.missing_artifacts.length > 0 && (
+        <p className="trouble" role="alert">
+          Upload these firmware images again: {body.missing_artifacts.map((image) => `${image.name} (${image.tenant})`).join(', ')}
+        </p>
+      )}
+      {body.paused && may('backup:write') && (
+        <Action
+          sure="Resume jobs and outbound actions in all tenants?"
+          work={() => ask({ method: 'POST', path: '/api/v1/backups/resume' }).then(again)}
+        >
+          Resume
+        </Action>
+      )}
+    </Panel>
+  );
+}

@@ -1,0 +1,301 @@
+//! `holdfast backup restore --device`, `--devices` and `--where`: devices as they were, written into the running cluster.
+//!
+//! Reads each shard of the backup once. A device that fails does not stop the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use actors::device::{Credentials, DeviceState, Key, KeyCare, RootId};
+use actors::expr::{Expr, Words};
+use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use clap::Args;
+use cluster::backup::GroupReplay;
+use futures::{stream, StreamExt as _};
+use node_backup::restore::{Order, ShardReader};
+use node_base::keys::Keyring;
+use node_base::stamp;
+use serde_json::json;
+
+use super::anew::root_key;
+use super::device_writer::{self, Outcome};
+use super::moment::{unrestored, Moment};
+use crate::api::Client;
+use crate::device::{client, Target};
+use crate::failure::{Exit, Failure};
+use crate::output::{self, Output, Progress};
+use crate::typed;
+
+/// Devices that are written at the same time.
+const CONCURRENCY: usize = 8;
+/// Devices that are in memory at the same time.
+const BATCH: usize = 256;
+
+#[derive(Args, Clone, Debug)]
+pub struct Selection {
+    /// Only this device: its registration, credentials, tags and desired properties, into the running cluster; may be
+    /// repeated
+    #[arg(long, value_name = "ID", value_parser = typed::word, conflicts_with_all = ["nodes", "base_port"])]
+    device: Vec<String>,
+    /// The devices in this file: one id a line, or CSV with a column `device`; - is standard input
+    #[arg(long, value_name = "FILE", value_parser = typed::path(), conflicts_with_all = ["nodes", "base_port"])]
+    devices: Option<PathBuf>,
+    /// The devices that matched this expression at the restore point, such as "tags.site = 'north'"
+    #[arg(long = "where", value_name = "EXPRESSION", conflicts_with_all = ["device", "devices", "nodes", "base_port"])]
+    condition: Option<String>,
+}
+
+impl Selection {
+    pub fn is_empty(&self) -> bool {
+        self.device.is_empty() && self.devices.is_none() && self.condition.is_none()
+    }
+
+    fn ids(&self) -> Result<BTreeSet<DeviceId>, Failure> {
+        let listed = self.devices.as_deref().map(crate::job::ids::read).transpose()?;
+        let parse = |id: &String| {
+            let what = format!("{id:?} cannot be a device id");
+            DeviceId::parse(id).map_err(|error| Failure::new(Exit::Usage, what).because(error))
+        };
+        self.device.iter().chain(listed.iter().flatten()).map(parse).collect()
+    }
+
+    fn filter(&self) -> Result<Option<Expr>, Failure> {
+        let parsed = self.condition.as_deref().map(|text| Expr::parse(text, Words::Device));
+        let invalid = |error| Failure::new(Exit::BadInput, "--where is no valid expression").because(error);
+        parsed.transpose().map_err(invalid)
+    }
+}
+
+pub async fn run(
+    selection: &Selection,
+    (moment, root_key_file): (&Moment, Option<&Path>),
+    target: &Target,
+    output: Output,
+) -> Result<(), Failure> {
+    let (ids, filter) = (selection.ids()?, selection.filter()?);
+    let cluster = client(target)?;
+    let tenant = tenant(&cluster, target.tenant.as_deref()).await?;
+    // An unreachable cluster or a wrong token is one error, not one for each device.
+    cluster.get("/api/v1/devices?limit=1").await?;
+    let (order, keyring) = moment.order(target, (1, false)).await?;
+    let work = tempfile::tempdir().map_err(|error| Failure::disk("there is no room for a shard", &error))?;
+    let reader = order.shard_reader(work.path()).await.map_err(unrestored)?;
+    let mut by_shard: BTreeMap<ShardId, Vec<DeviceId>> = BTreeMap::new();
+    if filter.is_some() {
+        by_shard.extend((0..reader.shard_count).map(|shard| (ShardId(shard), Vec::new())));
+    }
+    for id in ids {
+        let shard = DeviceKey::new(tenant, id.clone()).shard(reader.shard_count);
+        by_shard.entry(shard).or_default().push(id);
+    }
+    let mut restore = DeviceRestore {
+        cluster,
+        tenant,
+        order: &order,
+        reader: &reader,
+        root_key_file,
+        configured: keyring.filter(|_| root_key_file.is_none()),
+        keys: BTreeMap::new(),
+        results: BTreeMap::new(),
+        unread: Vec::new(),
+    };
+    let (mut progress, shards) = (Progress::new(), by_shard.len());
+    for (number, (shard, ids)) in by_shard.into_iter().enumerate() {
+        progress.say(&format!("restoring the devices of shard {} of {shards}", number + 1));
+        restore.shard(shard, ids, filter.as_ref()).await;
+    }
+    drop(progress);
+    let is_single = selection.device.len() == 1 && selection.devices.is_none();
+    restore.report(is_single, output)
+}
+
+struct DeviceRestore<'a> {
+    cluster: Client,
+    tenant: TenantId,
+    order: &'a Order,
+    reader: &'a ShardReader,
+    root_key_file: Option<&'a Path>,
+    /// The root keys of `--config`.
+    configured: Option<Arc<Keyring>>,
+    /// The result of looking for each set of root keys.
+    keys: BTreeMap<BTreeSet<RootId>, Result<KeyCare, Failure>>,
+    results: BTreeMap<DeviceId, Outcome>,
+    /// Shards in which `--where` could not be evaluated.
+    unread: Vec<(ShardId, Failure)>,
+}
+
+impl DeviceRestore<'_> {
+    async fn shard(&mut self, shard: ShardId, mut ids: Vec<DeviceId>, filter: Option<&Expr>) {
+        let group = self.reader.read(shard).await.and_then(|group| {
+            if let Some(filter) = filter {
+                ids = group.matching(self.tenant, filter)?;
+            }
+            Ok(group)
+        });
+        let group = match group.map_err(unrestored) {
+            Ok(group) => group,
+            Err(failure) if filter.is_some() => return self.unread.push((shard, failure)),
+            Err(failure) => {
+                let failed = ids.into_iter().map(|id| (id, Outcome::failed(failure.clone())));
+                return self.results.extend(failed);
+            }
+        };
+        for batch in ids.chunks(BATCH) {
+            let mut devices = Vec::new();
+            for id in batch {
+                let key = DeviceKey::new(self.tenant, id.clone());
+                match self.load(&group, &key) {
+                    Ok(state) => devices.push((key, self.keys_for(&state).await, state)),
+                    Err(failure) => drop(self.results.insert(id.clone(), Outcome::failed(failure))),
+                }
+            }
+            let cluster = &self.cluster;
+            let writes = stream::iter(devices).map(|(key, keys, state)| async move {
+                let outcome = device_writer::write(cluster, &key, &state, keys).await;
+                (key.device, outcome)
+            });
+            let outcomes: Vec<_> = writes.buffer_unordered(CONCURRENCY).collect().await;
+            self.results.extend(outcomes);
+        }
+    }
+
+    fn load(&self, group: &GroupReplay, key: &DeviceKey) -> Result<DeviceState, Failure> {
+        let state = self.reader.device(group, key).map_err(unrestored)?;
+        if state.registration.is_none() {
+            let what = format!(
+                "there was no device {} at {}",
+                key.device,
+                stamp::text(self.reader.at())
+            );
+            return Err(Failure::new(Exit::BadInput, what).advise("choose another moment with --to"));
+        }
+        Ok(state)
+    }
+
+    /// What unwraps the device's keys. A failure matters only if the device has to be registered again.
+    async fn keys_for(&mut self, state: &DeviceState) -> Result<KeyCare, Failure> {
+        let registration = state.registration.as_ref();
+        let roots = keys_of(registration.and_then(|registration| registration.credentials.as_deref()));
+        if let Some(known) = self.keys.get(&roots) {
+            return known.clone();
+        }
+        let keyring = match &self.configured {
+            Some(keyring) => Ok(Some(keyring.clone())),
+            None => {
+                let text = root_key(&roots, self.root_key_file, self.order).await;
+                text.map(|text| text.and_then(|text| Keyring::parse(&text).ok()).map(Arc::new))
+            }
+        };
+        // Once for each set of root keys, for as long as the command runs.
+        let leaked = |keyring: Arc<Keyring>| KeyCare::by(&**Box::leak(Box::new(keyring)));
+        let keys = keyring.map(|keyring| keyring.map(leaked).unwrap_or_default());
+        self.keys.insert(roots, keys.clone());
+        keys
+    }
+
+    /// Prints the results; fails with the exit code of the first failure.
+    fn report(&self, is_single: bool, output: Output) -> Result<(), Failure> {
+        let at = stamp::text(self.reader.at());
+        if let Some((id, outcome)) = self.results.first_key_value().filter(|_| is_single) {
+            return report_single(id, outcome, &at, output);
+        }
+        let failures: Vec<&Failure> = self.results.values().filter_map(|one| one.failure.as_ref()).collect();
+        let (total, failed) = (self.results.len(), failures.len());
+        match output {
+            Output::Json => {
+                let devices = self.results.iter().map(|(id, outcome)| {
+                    json!({
+                        "device": id.as_str(), "restored": outcome.restored, "kept_by_configuration": outcome.kept,
+                        "error": outcome.failure.as_ref().map(summary),
+                    })
+                });
+                let unread = self.unread.iter();
+                let unread = unread.map(|(shard, failure)| json!({ "shard": shard.0, "error": summary(failure) }));
+                output::json(&json!({
+                    "restored_to": at, "succeeded": total - failed, "failed": failed,
+                    "devices": devices.collect::<Vec<_>>(), "unreadable_shards": unread.collect::<Vec<_>>(),
+                }));
+            }
+            Output::Table => {
+                let rows = self.results.iter().map(|(id, outcome)| {
+                    let (result, remark) = match &outcome.failure {
+                        Some(failure) => ("failed", summary(failure)),
+                        None => ("restored", outcome.kept_remark().unwrap_or_default()),
+                    };
+                    vec![id.to_string(), result.to_owned(), outcome.restored.join(", "), remark]
+                });
+                output::table(&["DEVICE", "RESULT", "WRITTEN", "REMARK"], rows.collect());
+                output::line(&format!("{} of {total} devices are restored to {at}", total - failed));
+            }
+        }
+        let repeat = "fix the cause and run the command again; repeating it is safe";
+        match (self.unread.first(), failures.first()) {
+            (Some((shard, first)), _) => {
+                let what = format!("{} shards of the backup could not be searched", self.unread.len());
+                let why = format!("shard {shard}: {}", summary(first));
+                Err(Failure::new(first.exit, what).because(why).advise(repeat))
+            }
+            (None, Some(first)) => {
+                let what = format!("{failed} of {total} devices failed");
+                Err(Failure::new(first.exit, what).because(summary(first)).advise(repeat))
+            }
+            (None, None) if total == 0 => Err(Failure::new(Exit::BadInput, format!("no device matched at {at}"))),
+            (None, None) => Ok(()),
+        }
+    }
+}
+
+fn report_single(id: &DeviceId, outcome: &Outcome, at: &str, output: Output) -> Result<(), Failure> {
+    if let Some(failure) = &outcome.failure {
+        if !outcome.restored.is_empty() {
+            output::warn(&format!("restored only: {}", outcome.restored.join(", ")));
+        }
+        return Err(failure.clone());
+    }
+    match output {
+        Output::Json => output::json(&json!({
+            "device": id.as_str(), "restored_to": at, "restored": outcome.restored,
+            "kept_by_configuration": outcome.kept,
+        })),
+        Output::Table => {
+            output::line(&format!(
+                "device {id} has {} of {at} again",
+                outcome.restored.join(", ")
+            ));
+            outcome.kept_remark().iter().for_each(|remark| output::line(remark));
+        }
+    }
+    Ok(())
+}
+
+fn summary(failure: &Failure) -> String {
+    match failure.why.is_empty() {
+        true => failure.what.clone(),
+        false => format!("{}: {}", failure.what, failure.why),
+    }
+}
+
+/// The root keys by which its keys are wrapped.
+fn keys_of(credentials: Option<&Credentials>) -> BTreeSet<RootId> {
+    let Some(Credentials::Keys { primary, secondary }) = credentials else {
+        return BTreeSet::new();
+    };
+    let wrapped = [primary, secondary].into_iter().filter_map(Key::wrapped);
+    wrapped.map(|wrapped| wrapped.root).collect()
+}
+
+/// The number of the tenant that the command acts on.
+async fn tenant(cluster: &Client, name: Option<&str>) -> Result<TenantId, Failure> {
+    let Some(name) = name.filter(|name| *name != "default") else {
+        return Ok(TenantId::DEFAULT);
+    };
+    let all = cluster.get("/api/v1/tenants").await?.body;
+    let found = all["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|tenant| tenant["name"] == name);
+    let id = found.and_then(|tenant| u32::try_from(tenant["id"].as_u64()?).ok());
+    id.map(TenantId)
+        .ok_or_else(|| Failure::new(Exit::BadInput, format!("there is no tenant {name:?}")))
+}

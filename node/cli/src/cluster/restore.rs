@@ -1,0 +1,30 @@
+//! What `cluster status` reports after a restore: the pause, and missing firmware images.
+
+use std::time::Duration;
+
+use node_base::health::Worry;
+use serde_json::Value;
+
+use crate::device::{client, Target};
+
+const DEADLINE: Duration = Duration::from_secs(3);
+
+/// Empty also if no node answers, the nodes are of an older version, or the token lacks `backup:read`.
+pub async fn warnings(target: &Target) -> Vec<Worry> {
+    let Ok(client) = client(target) else { return Vec::new() };
+    let answer = client.with_deadline(DEADLINE).get("/api/v1/backups/restore").await;
+    let body = answer.map(|answer| answer.body).unwrap_or_default();
+    let warning = |entry: &Value| {
+        Some(Worry {
+            what: entry["what"].as_str()?.to_owned(),
+            advice: entry["advice"].as_str()?.to_owned(),
+            ..Worry::default()
+        })
+    };
+    body["worries"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(warning)
+        .collect()
+}

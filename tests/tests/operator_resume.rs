@@ -1,0 +1,273 @@
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
+//! A restored cluster is safe to start: it is paused, reports what the restore undid, and reuses no number. Also the
+//! restore of many devices into a running cluster.
+
+use std::fs;
+use std::io::{ErrorKind, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+
+use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::eventually;
+use holdfast_tests::clients::http::Http;
+use serde_json::{json, Value};
+
+use super::operator_restore::{backed_up, cluster, publish, text};
+
+fn run(cluster: &Cluster, args: &[&str]) -> (i32, String) {
+    told(&holdfast(&[args, &["--dir", text(cluster.path())]].concat()))
+}
+
+#[track_caller]
+fn ok(cluster: &Cluster, args: &[&str]) -> Value {
+    let output = holdfast(&[args, &["--output", "json", "--dir", text(cluster.path())]].concat());
+    assert!(output.status.success(), "{args:?}: {}", told(&output).1);
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
+#[track_caller]
+fn put(http: &Http, path: &str, body: &Value) {
+    let headers = [("content-type", "application/json")];
+    let answer = http.send("PUT", &format!("/api/v1/{path}"), &headers, body.to_string());
+    assert!(answer.status < 300, "{path}: {}", answer.json());
+}
+
+fn get(http: &Http, path: &str) -> Value {
+    http.get(&format!("/api/v1/{path}")).expect(200).json()
+}
+
+/// Loses all data, restores every node by itself, and starts the cluster. Returns the last report.
+fn lose_and_restore(cluster: &Cluster, depot: &Path, name: &str, point: &str) -> Value {
+    let nodes = cluster.file().nodes;
+    (1..=nodes.len()).for_each(|id| cluster.kill(id));
+    let mut report = Value::Null;
+    for node in &nodes {
+        fs::remove_dir_all(node.dir.join("data")).unwrap();
+        let source = ["--from", text(depot), "--name", name, "--to", point];
+        let target = ["--this-node", "--config", text(&node.config), "--output", "json"];
+        let output = holdfast(&[&["backup", "restore"][..], &source, &target].concat());
+        assert!(output.status.success(), "{}", told(&output).1);
+        report = serde_json::from_slice(&output.stdout).unwrap();
+    }
+    let (code, said) = cluster.run(&["up", "--detach"]);
+    assert_eq!(code, 0, "{said}");
+    report
+}
+
+fn backup_name(http: &Http) -> String {
+    get(http, "backups")["name"].as_str().unwrap().to_owned()
+}
+
+/// A webhook that is never answered: a connection is proof enough.
+fn destination(cluster: &Cluster, name: &str) -> TcpListener {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let mut config = fs::OpenOptions::new()
+        .append(true)
+        .open(cluster.node(1).config)
+        .unwrap();
+    let address = listener.local_addr().unwrap();
+    writeln!(config, "\n[destinations.{name}]\nurl = \"http://{address}/\"").unwrap();
+    cluster.http(1).send("POST", "/api/v1/node/reload", &[], "").expect(200);
+    listener
+}
+
+fn was_called(listener: &TcpListener) -> bool {
+    !listener
+        .accept()
+        .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+}
+
+#[test]
+fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
+    let depot = tempfile::tempdir().unwrap();
+    let fleet = cluster(1, depot.path());
+    let http = fleet.http(1);
+    let (lake, pager) = (destination(&fleet, "lake"), destination(&fleet, "pager"));
+    put(&http, "devices/pump", &json!({}));
+    put(
+        &http,
+        "routes/all",
+        &json!({ "feed": "telemetry", "to": "lake", "from": "oldest" }),
+    );
+    let then = json!([{ "twin": { "desired": { "fan": "on" } } }, { "webhook": "pager" }]);
+    put(&http, "rules/hot", &json!({ "raise": "body.n > 80", "then": then }));
+    let image = fleet.path().join("pump.bin");
+    fs::write(&image, "firmware").unwrap();
+    ok(&fleet, &["artifact", "add", text(&image)]);
+    let point = backed_up(&http);
+    let report = lose_and_restore(&fleet, depot.path(), &backup_name(&http), &point);
+    assert_eq!(report["paused"], true);
+
+    let job = |tags: &str| {
+        let job = ok(&fleet, &["job", "run", "--where", "id = 'pump'", "--tags", tags]);
+        format!("jobs/{}", job["id"].as_str().unwrap())
+    };
+    let (wanted, unwanted) = (job(r#"{"wanted":true}"#), job(r#"{"unwanted":true}"#));
+    let deadline = get(&http, &wanted)["until"].clone();
+    publish(&http, "pump", 90);
+    fleet.kill(1);
+    fleet.start(1);
+    http.send("POST", &format!("/api/v1/{unwanted}/stop"), &[], "")
+        .expect(200);
+    eventually("a job can be stopped during the pause", || {
+        get(&http, &unwanted)["ended_at"].is_string().then_some(())
+    });
+    let status = eventually("status names the missing image", || {
+        Some(fleet.run(&["status"])).filter(|(_, said)| said.contains("pump.bin"))
+    });
+    assert!(
+        status.0 == 0 && status.1.contains("holdfast backup resume"),
+        "{status:?}"
+    );
+    assert_eq!(get(&http, &wanted)["state"], "paused");
+    assert_eq!(http.metric("holdfast_restore_paused"), 1.0);
+    let twin = get(&http, "devices/pump/twin");
+    assert_eq!((&twin["tags"], &twin["desired"]), (&json!({}), &json!({})));
+    assert!(!was_called(&lake) && !was_called(&pager));
+
+    assert_eq!(ok(&fleet, &["backup", "resume"])["was_paused"], true);
+    eventually("the job and the rule's action have run", || {
+        let twin = get(&http, "devices/pump/twin");
+        (twin["tags"] == json!({ "wanted": true }) && twin["desired"]["fan"] == "on").then_some(())
+    });
+    eventually("the route delivers", || was_called(&lake).then_some(()));
+    eventually("the notification is sent", || was_called(&pager).then_some(()));
+    assert!(get(&http, &wanted)["until"].as_str() > deadline.as_str());
+    assert_eq!(ok(&fleet, &["backup", "resume"])["was_paused"], false);
+    let audit = ok(&fleet, &["audit", "list"]).to_string();
+    assert!(
+        audit.contains("backup restore") && audit.contains("/api/v1/backups/resume"),
+        "{audit}"
+    );
+    fleet.assert_no_panic();
+}
+
+#[test]
+fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
+    let depot = tempfile::tempdir().unwrap();
+    let fleet = cluster(3, depot.path());
+    let http = fleet.http(1);
+    for device in ["lamp", "disabled", "deleted", "rekeyed"] {
+        put(&http, &format!("devices/{device}"), &json!({}));
+    }
+    let token = ok(&fleet, &["token", "create", "--name", "leaked", "--role", "owner"]);
+    let token = token["id"].as_str().unwrap();
+    ok(&fleet, &["group", "reset", "billing", "--to", "oldest"]);
+    publish(&http, "lamp", 1);
+    let point = backed_up(&http);
+    ok(&fleet, &["token", "revoke", token]);
+    put(&http, "devices/disabled", &json!({ "status": "disabled" }));
+    put(&http, "devices/rekeyed/credentials", &json!({ "type": "keys" }));
+    http.send("DELETE", "/api/v1/devices/deleted", &[], "").expect(204);
+    let heads = fleet.path().join("heads.json");
+    ok(&fleet, &["audit", "verify", "--save-heads", text(&heads)]);
+    backed_up(&http);
+    let name = backup_name(&http);
+
+    let shard = get(&http, "devices/lamp")["shard"].as_u64().unwrap();
+    let mut used = Vec::new();
+    for _ in 0..2 {
+        let report = lose_and_restore(&fleet, depot.path(), &name, &point);
+        let undone = report["access"]["reenabled"].as_array().unwrap().iter();
+        let undone: Vec<_> = undone.map(|one| [one["id"].clone(), one["change"].clone()]).collect();
+        let expected = json!([
+            [token, "revoked"],
+            ["deleted", "deleted"],
+            ["disabled", "disabled"],
+            ["rekeyed", "credentials changed"]
+        ]);
+        assert_eq!(json!(undone), expected);
+
+        let seq = publish(&http, "lamp", 2)["seq"].as_u64().unwrap();
+        let offset = eventually("the feed has the message", || {
+            get(&http, &format!("feeds/telemetry/{shard}?after=0"))["next"]
+                .as_u64()
+                .filter(|next| *next > 0)
+        });
+        used.push((seq, offset));
+        let digests = get(&http, &format!("cluster/shards/{shard}/digest"));
+        let replicas = digests["replicas"].as_array().unwrap();
+        let is_equal = |replica: &Value| replica["digest"].is_string() && replica["digest"] == replicas[0]["digest"];
+        assert!(replicas.len() == 3 && replicas.iter().all(is_equal), "{digests}");
+        let cursors = get(&http, "groups/billing")["cursors"].clone();
+        let lags = cursors
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|cursor| cursor["behind"].as_u64().unwrap());
+        assert_eq!(lags.sum::<u64>(), 2);
+
+        ok(&fleet, &["backup", "resume"]);
+        let verdict = ok(&fleet, &["audit", "verify", "--heads", text(&heads)]);
+        assert_ne!(verdict["chains_rolled_back"], json!([]), "{verdict}");
+    }
+    assert!(used[0].0 < used[1].0 && used[0].1 < used[1].1, "{used:?}");
+    fleet.assert_no_panic();
+}
+
+#[test]
+fn one_command_restores_many_devices_and_continues_after_a_failure() {
+    let depot = tempfile::tempdir().unwrap();
+    let fleet = cluster(1, depot.path());
+    let http = fleet.http(1);
+    let configure = |mode: &str| {
+        let body = json!({ "where": "tags.site = 'north'", "priority": 10, "desired": { "mode": mode } });
+        put(&http, "configurations/north", &body);
+        eventually("the configuration applies", || {
+            (get(&http, "devices/b/twin")["desired"]["mode"] == mode).then_some(())
+        });
+    };
+    for (device, site) in [("a", "north"), ("b", "north"), ("c", "south")] {
+        put(&http, &format!("devices/{device}"), &json!({}));
+        put(
+            &http,
+            &format!("devices/{device}/credentials"),
+            &json!({ "type": "keys" }),
+        );
+        put(
+            &http,
+            &format!("devices/{device}/twin/desired"),
+            &json!({ "calibration": 17 }),
+        );
+        put(&http, &format!("devices/{device}/twin/tags"), &json!({ "site": site }));
+    }
+    configure("eco");
+    let credentials = get(&http, "devices/a/credentials");
+    let point = backed_up(&http);
+    let delete = |device: &str| {
+        drop(
+            http.send("DELETE", &format!("/api/v1/devices/{device}"), &[], "")
+                .expect(204),
+        )
+    };
+    ["a", "c"].into_iter().for_each(delete);
+    configure("boost");
+
+    let restore = ["backup", "restore", "--from", text(depot.path()), "--to", &point];
+    let report = ok(&fleet, &[&restore[..], &["--where", "tags.site = 'north'"]].concat());
+    assert_eq!(
+        (&report["succeeded"], &report["failed"]),
+        (&json!(2), &json!(0)),
+        "{report}"
+    );
+    assert_eq!(
+        get(&http, "devices/a/twin")["desired"],
+        json!({ "calibration": 17, "mode": "boost" })
+    );
+    assert_eq!(get(&http, "devices/a/credentials"), credentials);
+    assert_eq!(get(&http, "devices/a")["status"], "enabled");
+    http.get("/api/v1/devices/c").expect(404);
+
+    let list = fleet.path().join("ids.csv");
+    fs::write(&list, "\u{feff}device;site\r\nabsent;x\r\nc;south\r\n").unwrap();
+    let (code, said) = run(
+        &fleet,
+        &[&restore[..], &["--devices", text(&list), "--device", "b"]].concat(),
+    );
+    assert!(
+        code == 65 && said.contains("2 of 3 devices") && said.contains("no device absent"),
+        "{code}: {said}"
+    );
+    assert_eq!(get(&http, "devices/c/twin")["desired"], json!({ "calibration": 17 }));
+}
