@@ -152,17 +152,18 @@ fn query(tenant: TenantId, shard: ShardId, from: FeedFrom, (bytes_max, wait): (u
 
 async fn begin(backend: &dyn Backend, tenant: TenantId) -> Result<Outcomes, CallError> {
     let known = backend.feed_group(group(tenant), DEADLINE).await?.unwrap_or_default();
-    let mut next = BTreeMap::new();
-    for shard in (0..backend.shard_count()).map(ShardId) {
-        let number = match known.cursors.get(&(Topic::Changes, shard)) {
+    let cursors = &known.cursors;
+    let starts = (0..backend.shard_count()).map(ShardId).map(|shard| async move {
+        let number = match cursors.get(&(Topic::Changes, shard)) {
             Some(cursor) => cursor.next,
             None => {
                 let end = query(tenant, shard, FeedFrom::End, (0, Duration::ZERO));
                 backend.feed(end, 0).await?.end
             }
         };
-        next.insert(shard, number);
-    }
+        Ok::<_, CallError>((shard, number))
+    });
+    let next = join_all(starts).await.into_iter().collect::<Result<_, _>>()?;
     Ok(Outcomes {
         tenant,
         next,

@@ -82,11 +82,11 @@ fn rule_view(name: &str, definition: &Definition) -> RuleView {
 
 async fn watch(context: &Context, rule: &str) -> RuleWatchView {
     let (mut all, mut undecided) = (RuleWatchView::default(), Some(0));
-    for node in context.app.backend.leaders() {
+    let asks = context.app.backend.leaders().into_iter().map(|node| async move {
         let (tenant, rule) = (context.tenant, rule.to_owned());
-        let Ok(watch) = context.ask(node, WatchOf { tenant, rule }).await else {
-            continue;
-        };
+        Some((node, context.ask(node, WatchOf { tenant, rule }).await.ok()?))
+    });
+    for (node, watch) in futures::future::join_all(asks).await.into_iter().flatten() {
         all.open_alarms += watch.alarms;
         all.late_messages += watch.late;
         all.early_messages += watch.early;

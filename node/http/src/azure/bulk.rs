@@ -1,5 +1,7 @@
 //! Many devices in one request, each on its own: some may be refused while others are done.
 
+use std::collections::{BTreeMap, VecDeque};
+
 use actix_web::HttpResponse;
 use actors::device::WriteMode;
 use node_base::access::permission::Permission;
@@ -57,14 +59,7 @@ pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem>
     for permission in all.iter().flat_map(One::needs) {
         auth::has(&context.principal, *permission)?;
     }
-    let mut errors: Vec<Value> = Vec::new();
-    for one in all {
-        let id = one.id.clone();
-        if let Err(problem) = done(&context, one).await {
-            let (_, code) = code(problem.kind);
-            errors.push(json!({ "deviceId": id, "errorCode": code, "errorStatus": problem.detail }));
-        }
-    }
+    let errors = apply_all(&context, all).await;
     let mut response = match errors.is_empty() {
         true => HttpResponse::Ok(),
         false => HttpResponse::BadRequest(),
@@ -77,6 +72,53 @@ pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem>
     let mut response = response.json(body);
     response.extensions_mut().insert(super::OtherDialect);
     Ok(response)
+}
+
+/// All entries share one deadline, so devices are handled concurrently. Returns the errors in the order of the entries.
+async fn apply_all(context: &Context, all: Vec<One>) -> Vec<Value> {
+    let mut devices: VecDeque<Vec<(usize, One)>> = VecDeque::new();
+    for (position, one) in all.into_iter().enumerate() {
+        match devices.iter_mut().find(|entries| entries[0].1.id == one.id) {
+            Some(entries) => entries.push((position, one)),
+            None => devices.push_back(vec![(position, one)]),
+        }
+    }
+    let mut errors = BTreeMap::new();
+    while !devices.is_empty() {
+        // Concurrent creations could exceed the quota together. With no room at all, each one is refused.
+        let room = device_room(context).await.filter(|room| *room > 0).unwrap_or(u64::MAX);
+        let mut creations = 0;
+        let fitting = devices.iter().take_while(|entries| {
+            creations += u64::from(entries.iter().any(|(_, one)| one.mode() == "create"));
+            creations <= room
+        });
+        let count = fitting.count();
+        let batch = devices.drain(..count).map(|entries| apply_in_order(context, entries));
+        errors.extend(futures::future::join_all(batch).await.into_iter().flatten());
+    }
+    errors.into_values().collect()
+}
+
+/// How many more devices the tenant may have; `None` without a quota.
+async fn device_room(context: &Context) -> Option<u64> {
+    let backend = &context.app.backend;
+    let quota = backend.tenants().borrow().get(context.tenant)?.quota.devices?;
+    let used = backend.uses().await.get(&context.tenant).map_or(0, |used| used.devices);
+    Some(quota.saturating_sub(used))
+}
+
+/// Returns the errors, each with the position of its entry in the request.
+async fn apply_in_order(context: &Context, entries: Vec<(usize, One)>) -> Vec<(usize, Value)> {
+    let mut errors = Vec::new();
+    for (position, one) in entries {
+        let id = one.id.clone();
+        if let Err(problem) = done(context, one).await {
+            let (_, code) = code(problem.kind);
+            let error = json!({ "deviceId": id, "errorCode": code, "errorStatus": problem.detail });
+            errors.push((position, error));
+        }
+    }
+    errors
 }
 
 async fn done(context: &Context, one: One) -> Result<(), Problem> {
