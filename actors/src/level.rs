@@ -39,6 +39,8 @@ impl Level {
     pub const GROUP_WINDOWS: Self = Self(2);
     /// A restored cluster is paused until it is resumed, and its shards renumber in their logs.
     pub const RESTORE_PAUSE: Self = Self(2);
+    /// Nodes relay messages for two peers whose direct link is down.
+    pub const RELAY: Self = Self(2);
     /// The highest that this program speaks.
     pub const SPOKEN: Self = Self(2);
 

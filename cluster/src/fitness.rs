@@ -37,12 +37,16 @@ pub enum Reason {
     Leaderless,
     CatalogBehind,
     CatalogUnconfirmed,
+    SlowLinks,
+    DiskStalled,
+    WorkerStalled,
     DiskFull,
     DiskLow,
     Files,
     Memory,
     Clock,
     Connections,
+    Link,
     Certificate,
     PeerCertificate,
 }
@@ -58,7 +62,7 @@ struct Row {
 }
 
 impl Reason {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 21] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
@@ -68,12 +72,16 @@ impl Reason {
         Self::Leaderless,
         Self::CatalogBehind,
         Self::CatalogUnconfirmed,
+        Self::SlowLinks,
+        Self::DiskStalled,
+        Self::WorkerStalled,
         Self::DiskFull,
         Self::DiskLow,
         Self::Files,
         Self::Memory,
         Self::Clock,
         Self::Connections,
+        Self::Link,
         Self::Certificate,
         Self::PeerCertificate,
     ];
@@ -95,6 +103,14 @@ impl Reason {
                 true,
                 Elsewhere,
             ),
+            Self::SlowLinks => ("slow_links", "round trips to most other nodes take too long", false, No),
+            Self::DiskStalled => (
+                "disk_stalled",
+                "the disk of the node does not complete writes",
+                false,
+                No,
+            ),
+            Self::WorkerStalled => ("worker_stalled", "a worker thread of the node is blocked", false, No),
             Self::DiskFull => ("disk_full", "the disk of the node is full", false, No),
             Self::DiskLow => ("disk_low", "the disk of the node is nearly full", false, Elsewhere),
             Self::Files => ("files", "the node may not open enough files", false, Elsewhere),
@@ -106,6 +122,7 @@ impl Reason {
                 true,
                 Elsewhere,
             ),
+            Self::Link => ("link", "the link to another node is down", true, Welcome),
             Self::Certificate => ("certificate", "the certificate for clients ends soon", true, Welcome),
             Self::PeerCertificate => (
                 "peer_certificate",

@@ -25,7 +25,7 @@ groups:
 
       - alert: HoldfastNodeUnfit
         # What has an alert of its own, or is somebody's wish, is left out.
-        expr: holdfast_node_unfit{reason!~"draining|stopping|leaderless|quarantined|certificate|peer_certificate"} == 1
+        expr: holdfast_node_unfit{reason!~"draining|stopping|leaderless|quarantined|certificate|peer_certificate|link"} == 1
         for: 1m
         labels: { severity: page }
         annotations:
@@ -169,6 +169,15 @@ groups:
         annotations:
           summary: "A hundredth of the syncs on {{ $labels.instance }} takes longer than {{ $value | humanizeDuration }}"
           runbook: docs/operations.md#holdfastslowdisk
+
+      - alert: HoldfastDiskStalled
+        # The histogram of HoldfastSlowDisk counts only the syncs that return.
+        expr: holdfast_log_unsynced_age_seconds > 10
+        for: 15s
+        labels: { severity: page }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not complete a write"
+          runbook: docs/operations.md#holdfastdiskstalled
 
       - alert: HoldfastManyOpenFiles
         # A node raises its own limit up to 20,000, as far as it may.

@@ -124,6 +124,41 @@ tests:
               summary: A hundredth of the syncs on a takes longer than 247ms
               runbook: docs/operations.md#holdfastslowdisk
 
+  - name: a sync that never returns
+    interval: 15s
+    input_series:
+      - series: 'holdfast_log_unsynced_age_seconds{job="holdfast", instance="a"}'
+        values: '0 0 5+15x8'
+      - series: 'holdfast_log_unsynced_age_seconds{job="holdfast", instance="b"}'
+        values: '0.002x10'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HoldfastDiskStalled
+        exp_alerts:
+          - exp_labels: { severity: page, job: holdfast, instance: a }
+            exp_annotations:
+              summary: The disk of a does not complete a write
+              runbook: docs/operations.md#holdfastdiskstalled
+
+  - name: a broken link that is relayed is a ticket, not a page
+    interval: 15s
+    input_series:
+      - series: 'holdfast_node_unfit{job="holdfast", instance="a", reason="link"}'
+        values: '1x20'
+      - series: 'holdfast_peer_connected{job="holdfast", instance="a", peer="2"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: HoldfastNodeUnfit
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: HoldfastPeerDisconnected
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, instance: a, peer: "2" }
+            exp_annotations:
+              summary: a has lost node 2
+              runbook: docs/operations.md#holdfastpeerdisconnected
+
   - name: refusals beyond a hundredth
     interval: 15s
     input_series:

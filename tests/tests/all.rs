@@ -40,6 +40,7 @@ mod fault_events;
 mod fault_grow;
 mod fault_kill;
 mod fault_leases;
+mod fault_majority;
 mod fault_overload;
 mod fault_pause;
 mod fault_power;

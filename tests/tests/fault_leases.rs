@@ -212,7 +212,7 @@ fn a_desired_change_that_was_lost_on_its_way_is_noticed() {
     });
 }
 
-/// The link between a device's node and its shard's leader is silent until the leader takes the device for gone.
+/// A device's node is cut off until its shard's leader takes the device for gone.
 /// The same one leads afterwards, and a client that only listens has no reason to say anything.
 #[test]
 fn a_listener_that_was_taken_for_gone_is_heard_of_again() {
@@ -240,8 +240,8 @@ fn a_listener_that_was_taken_for_gone_is_heard_of_again() {
     device.send(&subscribe(4, 1, format!("devices/{id}/messages/+"), 1));
     assert_eq!(device.next_packet().expect("a SUBACK").0, 0x90);
 
-    let silence = json!({ "fault": { "kind": "link.drop", "peer": here }, "ttl_ms": 120_000 });
-    assert_eq!(install(&cluster, leader, "silence", silence).0, 200);
+    let silence = json!({ "fault": { "kind": "link.drop", "peer": "*" }, "ttl_ms": 120_000 });
+    assert_eq!(install(&cluster, here, "silence", silence).0, 200);
     eventually("the device is taken for gone", PATIENCE, || {
         let (_, found) = ask(&cluster, leader, Method::GET, &path, None);
         match found["connection"]["state"] == "disconnected" {
@@ -250,7 +250,7 @@ fn a_listener_that_was_taken_for_gone_is_heard_of_again() {
         }
     });
     assert_eq!(
-        ask(&cluster, leader, Method::DELETE, &format!("{LEASES}/silence"), None).0,
+        ask(&cluster, here, Method::DELETE, &format!("{LEASES}/silence"), None).0,
         204
     );
 

@@ -158,7 +158,8 @@ impl Cluster {
 
     async fn hand_over(&self, call: MethodCall, end: Instant) -> MethodResult {
         let running = &self.running;
-        let left = end.saturating_duration_since(Instant::now()) + GRACE;
+        let left =
+            end.saturating_duration_since(Instant::now()) + GRACE + running.transport.round_trip(call.gateway.node);
         if call.gateway == running.me {
             let (tx, rx) = oneshot::channel();
             let reply = MethodReply::new(move |result| {

@@ -28,9 +28,11 @@ pub async fn of(running: &Running) -> ClusterStatus {
         nodes.sort_unstable();
         nodes.dedup();
     }
-    let asks = nodes
-        .into_iter()
-        .map(|id| running.asking.node(id, Report, REPORT_DEADLINE));
+    let asks = nodes.into_iter().map(|id| {
+        running
+            .asking
+            .node(id, Report, REPORT_DEADLINE + running.transport.round_trip(id))
+    });
     let reports: BTreeMap<NodeId, NodeReport> = futures::future::join_all(asks)
         .await
         .into_iter()

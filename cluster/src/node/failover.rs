@@ -1,18 +1,25 @@
 //! Starts elections at once when the process of a peer has certainly died, without waiting for timers.
 //!
 //! Nothing here reads by lease, so each voter may let go of the dead leader's. The first of the
-//! voters that are alive stands for election at once, the others after it, one stagger each.
+//! voters that are alive starts a pre-vote at once, the others after it, one stagger each. A pre-vote that fails changes
+//! no term, and is repeated: the other voters may not have seen the death yet.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actors::id::NodeId;
+use tokio::time::Instant;
 
 use super::peers::Peers;
 use crate::raft::group::Group;
+use crate::transport::Transport;
 
-/// Between the candidacies of two voters of one group.
-const STAGGER: Duration = Duration::from_millis(200);
+/// Between the candidacies of two voters of one group, besides half a round trip.
+const STAGGER: Duration = Duration::from_millis(60);
+/// Before the first repetition, besides a round trip; doubles each time.
+const RETRY_FIRST: Duration = Duration::from_millis(10);
+/// After this long the election timers take over.
+const RETRY_FOR: Duration = Duration::from_millis(1_500);
 
 /// Runs on the transport's runtime; returns when every group it concerns has been seen to.
 pub async fn take_over(peers: &Arc<Peers>, dead: NodeId) {
@@ -29,22 +36,26 @@ pub async fn take_over(peers: &Arc<Peers>, dead: NodeId) {
         groups = led.len(),
         "leader's process has died, electing successors"
     );
-    let mut later = Vec::new();
-    for group in led {
-        let rank = rank(peers, &group, dead);
-        group.give_up_on(dead, rank == 0).await;
-        if rank > 0 {
-            later.push((rank, group));
-        }
-    }
-    later.sort_by_key(|(rank, _)| *rank);
-    let mut waited = 0;
-    for (rank, group) in later {
-        if rank > waited {
-            tokio::time::sleep(STAGGER * (rank - waited)).await;
-            waited = rank;
-        }
-        group.give_up_on(dead, true).await;
+    let round_trip = peers
+        .router
+        .transport()
+        .map_or(Duration::ZERO, Transport::round_trip_max);
+    let elections = led
+        .iter()
+        .map(|group| elect(group, dead, rank(peers, group, dead), round_trip));
+    futures::future::join_all(elections).await;
+}
+
+/// Returns once this replica has voted in a later term, or after [`RETRY_FOR`].
+pub async fn elect(group: &Group, dead: NodeId, rank: u32, round_trip: Duration) {
+    let (start, before) = (Instant::now(), group.role());
+    let turn = (STAGGER + round_trip / 2).saturating_mul(rank);
+    let mut pause = RETRY_FIRST;
+    while group.role() == before && start.elapsed() < RETRY_FOR {
+        // Also before its turn: an append that was still on its way renews the lease.
+        group.give_up_on(dead, start.elapsed() >= turn).await;
+        tokio::time::sleep(pause + round_trip).await;
+        pause *= 2;
     }
 }
 

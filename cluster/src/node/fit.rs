@@ -9,16 +9,21 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::sync::watch;
 
 use super::peers::Peers;
+use super::slow_links::SlowLinks;
+use super::stall::{DiskStall, STALLED_AFTER};
 use crate::catalog::Catalog;
 use crate::disk::DiskGuard;
 use crate::fitness::{unready, Devices, Reason, Unfit};
 use crate::storage::reserve::DiskLevel;
+use crate::storage::LogStore;
 use crate::transport::{Refusal, Transport};
 
 /// A node dials its peers more often.
 const DISOWNED_LASTS_MS: u64 = 10_000;
 /// How often this node looks at itself.
 const TICK: Duration = Duration::from_millis(200);
+/// How often stalls are looked for from outside the arbiters.
+const WATCHDOG_TICK: Duration = Duration::from_secs(1);
 /// Ticks between two tellings of figures.
 const TOLD_EVERY: u64 = 5;
 /// Peers say it twice a second; one that is silent for longer has nothing to say any more.
@@ -76,6 +81,9 @@ pub struct FitnessMonitor {
     pub peers: Arc<Peers>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub disk: Arc<DiskGuard>,
+    pub log: Arc<dyn LogStore>,
+    pub disk_stall: Mutex<DiskStall>,
+    pub slow_links: Mutex<SlowLinks>,
     /// How often peers have said that this node is no member, and when last.
     pub disowned: Mutex<(u64, Option<u64>)>,
     /// Whose figures were told last.
@@ -99,12 +107,44 @@ impl FitnessMonitor {
         Ok(())
     }
 
+    /// Reports stalls until the node stops. Must run outside the arbiters: a hung disk blocks [`Self::run`] too.
+    pub async fn watchdog(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
+        loop {
+            self.check_stalls();
+            metrics::gauge!("holdfast_log_unsynced_age_seconds").set(self.log.unsynced_age().as_secs_f64());
+            tokio::select! {
+                _ = stop.wait_for(|stopped| *stopped) => return,
+                () = crate::grid::sleep(WATCHDOG_TICK) => {}
+            }
+        }
+    }
+
+    fn check_stalls(&self) {
+        let fitness = &self.peers.fitness;
+        // A log that waits for free space has its own reason.
+        let unsynced_age = match self.disk.level() > DiskLevel::Low {
+            true => Duration::ZERO,
+            false => self.log.unsynced_age(),
+        };
+        let mut stall = self.disk_stall.lock().expect("no holder of this lock panics");
+        let is_stalled = stall.observe(unsynced_age, self.peers.clock.monotonic_ms());
+        drop(stall);
+        let limit = STALLED_AFTER.as_secs();
+        let slow_write = || format!("a write or fsync of the log has taken more than {limit} s");
+        fitness.note(Reason::DiskStalled, is_stalled.then(slow_write));
+        // What the arbiters keep up to date, such as the connections to peers, is then out of date as well.
+        let is_blocked = self.peers.lag.blocked_for() >= STALLED_AFTER;
+        let blocked = || format!("it has not run for {limit} s or more; the disk may hang");
+        fitness.note(Reason::WorkerStalled, is_blocked.then(blocked));
+    }
+
     /// Notes what there is to see now.
     pub fn check(&self) {
         let fitness = &self.peers.fitness;
         if self.peers.service.quarantine.is_some() || fitness.has(Reason::Stopping) {
             return;
         }
+        self.check_stalls();
         let catalog = self.catalog.borrow().clone();
         let me = self.peers.me.node;
         let note = |reason, is: bool, detail: &dyn Fn() -> String| fitness.note(reason, is.then(detail));
@@ -120,7 +160,11 @@ impl FitnessMonitor {
         let has_begun = !fitness.has(Reason::Starting);
         let silent = self.silent(&catalog);
         let silent_ones = || format!("it hears nothing of nodes {}", list(&silent));
-        note(Reason::Isolated, has_begun && self.is_cut_off(&silent), &silent_ones);
+        let reached = catalog.members().filter(|(id, _)| self.peers.is_connected(*id)).count();
+        let is_isolated = is_cut_off(catalog.members().count(), reached, silent.len());
+        note(Reason::Isolated, has_begun && is_isolated, &silent_ones);
+        fitness.note(Reason::Link, self.broken_links());
+        fitness.note(Reason::SlowLinks, self.distant_majority(&catalog));
         note(Reason::Leaderless, has_begun && !self.reaches_a_leader(), &nothing);
     }
 
@@ -154,10 +198,29 @@ impl FitnessMonitor {
         others.filter(is_silent).collect()
     }
 
-    /// Whether there may be more nodes beyond reach than within: they serve more devices than this side does. Nodes
-    /// whose process has ended serve nobody.
-    fn is_cut_off(&self, silent: &[NodeId]) -> bool {
-        silent.len() > 1 + self.peers.connected().len()
+    fn distant_majority(&self, catalog: &Catalog) -> Option<String> {
+        let (peers, transport) = (&self.peers, self.peers.router.transport()?);
+        let reached = catalog.members().filter(|(id, _)| peers.link(*id).is_some());
+        let times: Vec<Duration> = reached.map(|(id, _)| transport.round_trip(id)).collect();
+        let (members, now_ms) = (catalog.members().count(), peers.clock.monotonic_ms());
+        let mut links = self.slow_links.lock().expect("no holder of this lock panics");
+        let is_slow = links.observe(members, &times, peers.lag.is_patient(), now_ms);
+        let limit = links.limit.as_millis();
+        is_slow
+            .then(|| format!("the latency is {limit} ms or more; raise raft.election_min_ms and raft.election_max_ms"))
+    }
+
+    /// Names the peers that are reached through a relay only.
+    fn broken_links(&self) -> Option<String> {
+        let transport = self.peers.router.transport()?;
+        let describe = |peer| {
+            let via = transport.relay_of(peer)?;
+            Some(format!(
+                "no direct connection to node {peer}, relayed through node {via}"
+            ))
+        };
+        let links: Vec<String> = transport.peers().into_iter().filter_map(describe).collect();
+        (!links.is_empty()).then(|| links.join("; "))
     }
 
     /// Of what is here now. What is no longer here has no figure: one that stood still would be taken for trouble.
@@ -177,8 +240,20 @@ impl FitnessMonitor {
         metrics::gauge!("holdfast_raft_resting").set(groups.iter().filter(|group| group.rests()).count() as f64);
         let peers = self.peers.router.transport().map(Transport::peers).unwrap_or_default();
         for peer in &peers {
-            let connected = f64::from(u8::from(self.peers.is_connected(*peer)));
-            metrics::gauge!("holdfast_peer_connected", "peer" => peer.to_string()).set(connected);
+            let transport = self.peers.router.transport();
+            let is_relayed = transport.is_some_and(|transport| transport.relay_of(*peer).is_some());
+            let is_reached = self.peers.is_connected(*peer);
+            let round_trip = transport
+                .filter(|_| is_reached)
+                .map(|transport| transport.round_trip(*peer));
+            set_peer_gauges(
+                *peer,
+                [
+                    f64::from(u8::from(is_reached && !is_relayed)),
+                    f64::from(u8::from(is_relayed)),
+                    round_trip.map_or(f64::NAN, |time| time.as_secs_f64()),
+                ],
+            );
         }
         let now = (
             groups.iter().map(|group| group.shard).collect(),
@@ -188,9 +263,21 @@ impl FitnessMonitor {
         let (shards, nodes) = std::mem::replace(&mut *told, now);
         shards.difference(&told.0).for_each(|shard| no_figures_of(*shard));
         for peer in nodes.difference(&told.1) {
-            metrics::gauge!("holdfast_peer_connected", "peer" => peer.to_string()).set(f64::NAN);
+            set_peer_gauges(*peer, [f64::NAN; 3]);
         }
     }
+}
+
+/// Whether this node reaches fewer than half of the members, itself included, while others may be alive and serve.
+/// If all others have crashed, this node is the best there is.
+fn is_cut_off(members: usize, reached: usize, silent: usize) -> bool {
+    silent > 0 && 2 * reached < members
+}
+
+fn set_peer_gauges(peer: NodeId, [connected, relayed, round_trip]: [f64; 3]) {
+    metrics::gauge!("holdfast_peer_connected", "peer" => peer.to_string()).set(connected);
+    metrics::gauge!("holdfast_peer_relayed", "peer" => peer.to_string()).set(relayed);
+    metrics::gauge!("holdfast_peer_round_trip_seconds", "peer" => peer.to_string()).set(round_trip);
 }
 
 /// There is no replica of the shard here any more.
@@ -209,6 +296,22 @@ fn list(nodes: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn crashed_peers_count_towards_isolation() {
+        // Members, reached, silent; the rest has crashed.
+        for (case, isolated) in [
+            ((3, 1, 2), true),
+            ((3, 1, 1), true),
+            ((3, 1, 0), false),
+            ((3, 2, 1), false),
+            ((4, 2, 2), false),
+            ((5, 2, 2), true),
+            ((5, 3, 1), false),
+        ] {
+            assert_eq!(is_cut_off(case.0, case.1, case.2), isolated, "{case:?}");
+        }
+    }
 
     #[test]
     fn what_a_peer_said_is_forgotten_when_it_falls_silent() {

@@ -12,6 +12,9 @@ use crate::grid;
 use crate::raft::heartbeat;
 use crate::transport::Transport;
 
+/// How long an overloaded node waits for a connected leader before it stands for election.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
+
 pub struct Heartbeat {
     pub peers: Arc<Peers>,
     pub transport: Transport,
@@ -35,7 +38,12 @@ impl Heartbeat {
         let is_patient = peers.lag.is_patient();
         for group in &groups {
             let leader = || group.role().leader.filter(|leader| *leader != peers.me.node);
-            group.stand_for_election(!(is_patient && leader().is_some_and(|leader| peers.is_connected(leader))));
+            // A connected node is not enough: it may have restarted, or the thread of this group may hang there.
+            let leader_lives = || {
+                leader().is_some_and(|leader| peers.is_connected(leader))
+                    && group.heard_leader_within(LEADER_SILENCE_MAX)
+            };
+            group.stand_for_election(!(is_patient && leader_lives()));
         }
         if peers.router.level.get() >= Level::HEARTBEAT {
             heartbeat::beat(&self.transport, &groups, peers.lag.running());

@@ -66,6 +66,12 @@ impl LagMonitor {
         self.lock().is_patient(Instant::now())
     }
 
+    /// How long the most delayed arbiter has not run its timer.
+    pub fn blocked_for(&self) -> Duration {
+        let earliest = self.lock().due.iter().flatten().min().copied();
+        earliest.map_or(Duration::ZERO, |due| due.elapsed())
+    }
+
     /// Says of each shard whether its arbiter is on time now.
     pub fn running(&self) -> impl Fn(ShardId) -> bool {
         let overdue: Vec<bool> = self.lock().overdue(Instant::now()).collect();
@@ -114,7 +120,7 @@ mod tests {
         let (monitor, now) = (LagMonitor::new(2), Instant::now());
         monitor.lock().fired(0, now, now + 3600 * PATIENCE);
         monitor.lock().fired(1, now, now - LATE - MOMENT);
-        assert!(monitor.is_patient());
+        assert!(monitor.is_patient() && monitor.blocked_for() > LATE);
         assert_eq!([0, 1, 2].map(ShardId).map(monitor.running()), [true, false, true]);
     }
 }

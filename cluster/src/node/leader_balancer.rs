@@ -111,7 +111,8 @@ impl LeaderBalancer {
         };
         for (group, silent) in due {
             tracing::warn!(shard = %group.shard, silent, "no majority answers this leader: it steps down");
-            group.step_down(silent).await;
+            // It stores a vote, and the disk may hang.
+            let _ = tokio::time::timeout(TICK, group.step_down(silent)).await;
         }
     }
 

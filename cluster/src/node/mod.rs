@@ -25,6 +25,8 @@ pub mod rebuild;
 mod replica_removal;
 pub mod replicas;
 pub mod scrub;
+mod slow_links;
 mod stagger;
 pub mod stale_data;
+mod stall;
 pub mod start;

@@ -28,6 +28,7 @@ use super::policy_installer::PolicyInstaller;
 use super::rebalancer::Rebalancer;
 use super::replicas::{run_on, Replicas};
 use super::scrub::Scrub;
+use super::slow_links::SlowLinks;
 use super::stagger::own_limit;
 use crate::address::Address;
 use crate::admin::Admin;
@@ -334,6 +335,9 @@ pub async fn start(
         peers: peers.clone(),
         catalog: catalog.clone(),
         disk: disk.guard.clone(),
+        log: disk.log.clone(),
+        disk_stall: Mutex::default(),
+        slow_links: Mutex::new(SlowLinks::new(Timing::of(&config))),
         disowned: Mutex::default(),
         told: Mutex::default(),
     });
@@ -439,6 +443,7 @@ pub async fn start(
     for (number, arbiter) in arbiter_handles.iter().enumerate() {
         arbiter.spawn(peers.lag.clone().run(number));
     }
+    tokio::spawn(fitness_monitor.clone().watchdog(stop.subscribe()));
     Ok(Running {
         config,
         me,
@@ -597,6 +602,8 @@ fn shard_env(
 fn asks_use(asking: Arc<Asking>) -> AskUse {
     Box::new(move |node, patience| {
         let asking = asking.clone();
+        let round_trip = asking.router.transport().map(|transport| transport.round_trip(node));
+        let patience = patience + round_trip.unwrap_or_default();
         Box::pin(async move { asking.node(node, Used, patience).await })
     })
 }

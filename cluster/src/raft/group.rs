@@ -17,9 +17,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal as RaftFatal, ForwardReason};
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use openraft::Instant as _;
-use openraft::{Config, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
+use openraft::{Config, LinearizerOption, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
 use openraft_rt::deterministic_rng::DeterministicRng;
-use openraft_rt_tokio::TokioRuntime;
 use serde::Serialize;
 
 use super::log::GroupLog;
@@ -30,6 +29,7 @@ use super::network::GroupNetworkFactory;
 use super::rest::Rest;
 use super::retire::{retired, Retired};
 use super::rpc;
+use super::runtime::{allowance, RaftRuntime};
 use super::snapshot::{Into, Receiver, Sender, TransferError};
 use super::types::{
     term_of, ClientWriteError, Entry, EntryPayload, OnComplete, Payload, Raft, TypeConfig, WriteResult,
@@ -57,7 +57,7 @@ const LOG_HELD_MAX: u64 = 100_000;
 
 /// Runs a task with a seed of its own for openraft's randomness.
 pub fn seeded<F: Future>(seed: u64, task: F) -> impl Future<Output = F::Output> {
-    DeterministicRng::<TokioRuntime>::scope(seed, task)
+    DeterministicRng::<RaftRuntime>::scope(seed, task)
 }
 
 /// One replica of one group.
@@ -341,10 +341,16 @@ impl Group {
             return Ok(());
         }
         let _open = self.rest.open();
-        match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+        match self.raft.ensure_linearizable(self.read_index_option()).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error.forward_to_leader().and_then(|f| f.leader_id)),
         }
+    }
+
+    /// A read index waits for the heartbeat in flight and then for its own.
+    pub(super) fn read_index_option(&self) -> LinearizerOption {
+        let timeout = self.rest.timing.election_max + allowance(self.transport.round_trip_max());
+        LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout)
     }
 
     pub fn role(&self) -> Role {
@@ -393,17 +399,21 @@ impl Group {
         }
     }
 
-    /// The dead leader's lease no longer binds this voter; with `elect`, it stands for election at
-    /// once. The way openraft hands leadership over, on other evidence: safety is in the votes.
+    /// The dead leader's lease no longer binds this voter; with `elect`, it starts a pre-vote at once.
+    /// Without the pre-vote, a voter with a shorter log would use up the term that the next one needs.
     pub async fn give_up_on(&self, dead: NodeId, elect: bool) {
         let vote = self.raft.metrics().borrow_watched().vote;
         if vote.leader_id.voted_for != dead {
             return;
         }
         self.rest.release();
-        let successor = if elect && self.is_restored() { self.node } else { dead };
-        let request = TransferLeaderRequest::new(vote, successor, None);
-        if let Err(error) = self.raft.handle_transfer_leader(request).await {
+        // A transfer to another node only ends the lease here: safety is in the votes.
+        let request = TransferLeaderRequest::new(vote, dead, None);
+        let mut done = self.raft.handle_transfer_leader(request).await.map(drop);
+        if done.is_ok() && elect && self.is_restored() {
+            done = self.raft.trigger().elect(true).await;
+        }
+        if let Err(error) = done {
             tracing::warn!(shard = %self.shard, %error, "cannot stand for election");
         }
     }
@@ -594,6 +604,7 @@ impl Group {
         let answer = match kind {
             rpc::KIND_APPEND => {
                 let request = rpc::decode_append(body)?;
+                self.rest.election.record_leader_message();
                 codec::encode(&self.raft.append_entries(request).await.ok()?)
             }
             rpc::KIND_VOTE | rpc::KIND_PRE_VOTE => {
@@ -601,7 +612,7 @@ impl Group {
                 codec::encode(&match self.refusal(&request) {
                     Some(refusal) => refusal,
                     None if kind == rpc::KIND_VOTE => self.raft.vote(request).await.ok()?,
-                    None => self.raft.pre_vote(request).await.ok()?,
+                    None => self.pre_vote(from, request).await?,
                 })
             }
             rpc::KIND_TRANSFER if self.is_restored() => {

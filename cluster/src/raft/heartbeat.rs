@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::group::Group;
 use super::rest::Claim;
 use super::rpc::KIND_HEARTBEAT;
+use super::runtime::allowance;
 use super::vouches::{Follows, Reign};
 use crate::transport::{Class, SendError, Transport};
 
@@ -39,7 +40,7 @@ pub fn beat<'a>(transport: &Transport, groups: impl IntoIterator<Item = &'a Grou
 
 fn send(transport: &Transport, peer: NodeId, claims: Claims) {
     let Some(first) = claims.first() else { return };
-    let deadline = first.0.rest.timing.election_max;
+    let deadline = first.0.rest.timing.election_max + allowance(transport.round_trip(peer));
     let asked: Asked = claims.iter().map(|led| (led.0.shard, led.1.term)).collect();
     let sent = Instant::now();
     let done = move |answer: Result<Bytes, SendError>| {

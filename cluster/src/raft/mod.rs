@@ -4,6 +4,7 @@
 //! catalog does with them is behind [`machine::Apply`].
 
 mod append;
+mod election;
 pub mod group;
 pub mod heartbeat;
 pub mod log;
@@ -14,6 +15,7 @@ mod quorum;
 mod rest;
 pub mod retire;
 pub mod rpc;
+pub mod runtime;
 pub mod snapshot;
 mod tail;
 #[cfg(test)]

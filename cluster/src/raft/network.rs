@@ -24,6 +24,7 @@ use super::append;
 use super::machine::GroupShared;
 use super::rest::Rest;
 use super::rpc;
+use super::runtime::allowance;
 use super::snapshot::{describe, Sender, SnapshotData, TransferError};
 use super::types::{TypeConfig, Vote};
 use crate::transport::{Class, SendError, Transport};
@@ -85,6 +86,7 @@ impl GroupLink {
     }
 
     async fn send(&self, class: Class, kind: u8, body: Bytes, ttl: Duration) -> Result<Bytes, RPCError<TypeConfig>> {
+        let ttl = ttl + allowance(self.transport.round_trip(self.target));
         self.transport
             .request(self.target, class, kind, body, ttl)
             .await
@@ -151,7 +153,9 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.control(rpc::KIND_PRE_VOTE, &rpc, option.hard_ttl()).await
+        let mut response: VoteResponse<TypeConfig> = self.control(rpc::KIND_PRE_VOTE, &rpc, option.hard_ttl()).await?;
+        response.vote_granted &= !self.rest.election.gives_way(tokio::time::Instant::now());
+        Ok(response)
     }
 
     async fn full_snapshot(

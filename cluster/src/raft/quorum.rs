@@ -35,8 +35,8 @@ impl Group {
     }
 
     /// Whether this leader keeps others from electing one: no more than half of the voters, itself
-    /// included, have answered it within `age`, and the others need the vote of somebody who has and
-    /// is loyal. That takes an even number of them, four at least. Names one that was not heard.
+    /// included, have answered it within `age`, and the others may need the vote of a follower that
+    /// has and refuses all candidates. That takes four voters or more. Names one that was not heard.
     pub fn obstructs(&self, age: Duration) -> Option<NodeId> {
         if !self.role().leading {
             return None;
@@ -45,7 +45,7 @@ impl Group {
         let others = voters.iter().copied().filter(|id| *id != self.node);
         let (heard, silent): (Vec<_>, Vec<_>) = others.partition(|id| self.hears_from(*id, age));
         let reaches = heard.len() + usize::from(voters.contains(&self.node));
-        let obstructs = !heard.is_empty() && 2 * reaches == voters.len();
+        let obstructs = !heard.is_empty() && 2 * reaches <= voters.len();
         silent.first().copied().filter(|_| obstructs)
     }
 

@@ -9,9 +9,10 @@ use actors::id::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::{VoteRequest, VoteResponse};
-use openraft::{Instant as _, RaftMetrics, ReadPolicy, ServerState};
+use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::Instant;
 
+use super::election::ElectionState;
 use super::group::Group;
 use super::types::TypeConfig;
 use super::vouches::{Answers, Follows, Reign, Timing, Word};
@@ -24,6 +25,7 @@ type Metrics = RaftMetrics<TypeConfig>;
 /// Shared by all handles of a replica.
 pub(super) struct Rest {
     pub timing: Timing,
+    pub election: ElectionState,
     /// Proposals and reads that were begun, and that have ended.
     begun: AtomicU64,
     ended: AtomicU64,
@@ -64,6 +66,7 @@ impl Rest {
     pub fn new(timing: Timing) -> Arc<Self> {
         Arc::new(Self {
             timing,
+            election: ElectionState::default(),
             begun: AtomicU64::new(0),
             ended: AtomicU64::new(0),
             state: Mutex::default(),
@@ -202,6 +205,7 @@ impl Group {
         if followed(&metrics) != Some(reign) {
             return None;
         }
+        self.rest.election.record_leader_message();
         let (mut state, at) = (self.rest.lock(), Instant::now());
         state.word = Some(Word { reign, at, binds: true });
         let committed = metrics.local_committed.min(metrics.cluster_committed);
@@ -219,6 +223,8 @@ impl Group {
             committed: follows.committed.min(stored),
             ..follows
         });
+        // The usual round trip does not count as silence, or a group with distant followers would never rest.
+        let sent = Instant::now().min(sent + self.transport.round_trip(node));
         let (term, answers) = &mut self.rest.lock().answers;
         if *term < claim.term {
             (*term, *answers) = (claim.term, Answers::default());
@@ -251,7 +257,7 @@ impl Group {
     pub(super) async fn rise(&self) -> Result<(), Option<NodeId>> {
         let Some(term) = self.lapsed() else { return Ok(()) };
         // In a box: every write would keep room for it.
-        let confirmed = Box::pin(self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await;
+        let confirmed = Box::pin(self.raft.get_read_linearizer(self.read_index_option())).await;
         match confirmed {
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(forward.leader_id),
             _ if self.role().term != term => Err(None),

@@ -5,8 +5,9 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft_rt::deterministic_rng::DeterministicRng;
-use openraft_rt_tokio::TokioRuntime;
 use serde::{Deserialize, Serialize};
+
+use super::runtime::RaftRuntime;
 
 /// Standard Raft (one leader per term), so that (term, index) names an entry for ever.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
@@ -22,7 +23,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = openraft::EntryPayload<Payload, u64, ()>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = DeterministicRng<TokioRuntime>;
+    type AsyncRuntime = DeterministicRng<RaftRuntime>;
     type Responder<T>
         = OnComplete<T>
     where

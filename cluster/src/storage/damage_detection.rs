@@ -141,6 +141,10 @@ impl LogStore for DamageDetectingLog {
         self.store.durable_changes()
     }
 
+    fn unsynced_age(&self) -> std::time::Duration {
+        self.store.unsynced_age()
+    }
+
     fn counters(&self) -> LogCounters {
         self.store.counters()
     }

@@ -165,6 +165,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// it once was means that something was lost.
     fn durable_changes(&self) -> u64;
 
+    /// How long the disk has been working on the oldest write that is not complete; zero if there is none.
+    fn unsynced_age(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// Counters since the start.
     fn counters(&self) -> LogCounters;
 

@@ -13,6 +13,7 @@ use super::tape::{Tape, TapedLog, TapedState};
 use super::{rows_of, SHARD};
 use crate::background::Background;
 use crate::config::{ClusterConfig, FeedLimits, Secret};
+use crate::faults::Faults;
 use crate::raft::group::{seeded, Group, Parts, Proposed};
 use crate::raft::machine::GroupShared;
 use crate::raft::vouches::Timing;
@@ -146,6 +147,7 @@ pub struct Replica {
     pub asked: Arc<AtomicU64>,
     /// Whether its node takes its thread for running.
     pub runs: Arc<AtomicBool>,
+    pub faults: Arc<Faults>,
     transport: Transport,
     heartbeat: tokio::task::AbortHandle,
 }
@@ -208,13 +210,9 @@ impl Replicas {
                 snapshots: snapshots.clone(),
             });
             let connector = Arc::new(TcpConnector::with_listener(listener));
-            let transport = Transport::start(
-                config(id, id * 10, at, &peers),
-                connector,
-                door.clone(),
-                Arc::new(Ledger::default()),
-            )
-            .unwrap();
+            let settings = config(id, id * 10, at, &peers);
+            let faults = settings.faults.clone();
+            let transport = Transport::start(settings, connector, door.clone(), Arc::new(Ledger::default())).unwrap();
             let tape = Arc::<Tape>::default();
             let log = Arc::new(TapedLog::new(tape.clone()));
             let state = Arc::new(TapedState {
@@ -238,6 +236,7 @@ impl Replicas {
             all.push(Replica {
                 asked: door.asked.clone(),
                 runs,
+                faults,
                 heartbeat: heartbeat.abort_handle(),
                 id,
                 log,

@@ -246,9 +246,9 @@ async fn read(
                 Role::Request => {
                     incoming.has_room().await;
                     let answer = incoming.take_in(header, body.len());
-                    shared.handler.request(peer.id, class, header.kind, body, answer);
+                    shared.dispatch_request(peer.id, class, header.kind, body, answer);
                 }
-                Role::Notice => shared.handler.notice(peer.id, class, header.kind, body),
+                Role::Notice => shared.dispatch_notice(peer.id, class, header.kind, body),
                 Role::Ping => incoming.pong(),
                 Role::Answer | Role::NoAnswer | Role::Pong => return Err(Malformed.into()),
             }

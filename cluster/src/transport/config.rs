@@ -27,9 +27,13 @@ pub const FRAME_BYTES_SOFT: usize = 256 << 10;
 pub const SWEEP_EVERY: Duration = Duration::from_millis(10);
 /// On the Control class, a ping is sent after this long without sending anything.
 pub const PING_AFTER_MS: u64 = 500;
+/// On a busy Control connection, the time between two pings that measure the round trip.
+pub const MEASURE_EVERY_MS: u64 = 1_000;
+/// A longer round trip is taken for this one: it bounds every timeout that adapts.
+pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// On the Control class, a peer is lost after this long without hearing anything.
 pub const SILENCE_MS_MAX: u64 = 3_000;
-/// How often the two above are looked at.
+/// How often the times above are looked at.
 pub const KEEP_ALIVE_TICK: Duration = Duration::from_millis(200);
 /// How long what has arrived is given to be read, before a silence counts.
 pub const SECOND_LOOK: Duration = Duration::from_millis(100);

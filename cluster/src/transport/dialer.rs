@@ -4,7 +4,6 @@
 //! process, and tells the handler.
 
 use std::io;
-use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::config::{
-    BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_TIMEOUT, KEEP_ALIVE_TICK, PING_AFTER_MS, SECOND_LOOK, SILENCE_MS_MAX,
+    BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_TIMEOUT, KEEP_ALIVE_TICK, MEASURE_EVERY_MS, PING_AFTER_MS, SECOND_LOOK,
+    SILENCE_MS_MAX,
 };
 use super::connector::ByteStream;
 use super::counters::{add, count};
@@ -94,7 +94,7 @@ impl Dialer {
         let shared = &self.shared;
         let timeout = shared.config.connect_timeout;
         let timeout = if self.liveness.is_urgent() {
-            timeout.min(URGENT_TIMEOUT)
+            timeout.min(URGENT_TIMEOUT + self.peer.round_trip())
         } else {
             timeout
         };
@@ -196,7 +196,7 @@ impl Dialer {
 
     fn connected(&mut self, boot: u64) {
         if self.class == Class::Control {
-            self.peer.set_boot(Some(boot));
+            self.peer.set_connected(boot, self.shared.config.clock.monotonic_ms());
             for event in self.liveness.connected(boot) {
                 self.tell(event);
             }
@@ -205,7 +205,7 @@ impl Dialer {
     }
 
     fn disconnected(&mut self, ended: Ended) {
-        self.peer.set_boot(None);
+        self.peer.set_disconnected();
         self.liveness.broke();
         if ended == Ended::Silent {
             count(&self.shared.counters.silences);
@@ -235,10 +235,7 @@ impl Dialer {
     }
 
     fn tell(&self, event: PeerEvent) {
-        let told = catch_unwind(AssertUnwindSafe(|| self.shared.handler.peer(self.peer.id, event)));
-        if told.is_err() {
-            tracing::error!(peer = self.peer.id, ?event, "handler panicked over a peer event");
-        }
+        self.shared.report_direct(&self.peer, event);
     }
 
     /// Waits before the next attempt, or until something shows that it is worth trying now.
@@ -276,7 +273,8 @@ async fn connection(
     let mut reader = FrameReader::new(read_half, checker, shared.config.frame_bytes_max);
     let clock = &*shared.config.clock;
     let heard_ms = AtomicU64::new(clock.monotonic_ms());
-    let reading = read(shared, peer, link, (&mut reader, &wire), &heard_ms);
+    let pings = Pings::default();
+    let reading = read(shared, peer, link, (&mut reader, &wire), (&heard_ms, &pings));
     let checker = Checker::new(established.key, Direction::FromDialer);
     let writing = write_all(&mut write_half, checker, &**link, &shared.counters, &wire);
     let watching = async {
@@ -284,7 +282,7 @@ async fn connection(
             std::future::pending::<()>().await;
         }
         silence(clock, &heard_ms, || {
-            if link.unsent_ms() >= PING_AFTER_MS {
+            if pings.start(clock.monotonic_ms(), link.unsent_ms() >= PING_AFTER_MS) {
                 // A full queue is being written: the peer hears from us anyway.
                 let _ = link.notify(0, Role::Ping, &[]);
             }
@@ -314,12 +312,41 @@ async fn connection(
     }
 }
 
+/// Times the pings of one connection. A pong does not name its ping, so one is outstanding at most.
+#[derive(Default)]
+struct Pings {
+    sent_ms: AtomicU64,
+    is_outstanding: AtomicBool,
+}
+
+impl Pings {
+    /// Whether a ping is to be sent now. `is_idle`: nothing else was sent lately.
+    fn start(&self, now_ms: u64, is_idle: bool) -> bool {
+        let elapsed_ms = now_ms.saturating_sub(self.sent_ms.load(Relaxed));
+        let is_due = match self.is_outstanding.load(Relaxed) {
+            true => elapsed_ms >= SILENCE_MS_MAX / 2,
+            false => is_idle || elapsed_ms >= MEASURE_EVERY_MS,
+        };
+        if is_due {
+            self.sent_ms.store(now_ms, Relaxed);
+            self.is_outstanding.store(true, Relaxed);
+        }
+        is_due
+    }
+
+    /// The round trip of the outstanding ping, if there is one.
+    fn answered(&self, now_ms: u64) -> Option<Duration> {
+        let elapsed = Duration::from_millis(now_ms.saturating_sub(self.sent_ms.load(Relaxed)));
+        self.is_outstanding.swap(false, Relaxed).then_some(elapsed)
+    }
+}
+
 async fn read(
     shared: &Shared,
     peer: &Peer,
     link: &Link,
     (reader, wire): (&mut FrameReader<impl AsyncRead + Unpin>, &Wire),
-    heard_ms: &AtomicU64,
+    (heard_ms, pings): (&AtomicU64, &Pings),
 ) -> Result<(), ConnectionError> {
     while let Some(payload) = reader.next().await? {
         if wire.drops(Way::In) {
@@ -332,7 +359,11 @@ async fn read(
             match header.role {
                 Role::Answer => link.answered(header.correlation, Some(body)),
                 Role::NoAnswer => link.answered(header.correlation, None),
-                Role::Pong => {}
+                Role::Pong => {
+                    if let Some(sample) = pings.answered(heard_ms.load(Relaxed)) {
+                        peer.record_round_trip(sample);
+                    }
+                }
                 Role::Request | Role::Notice | Role::Ping => return Err(Malformed.into()),
             }
         }

@@ -5,7 +5,8 @@
 //!
 //! Each node dials each peer once per [`Class`]; the dialer sends requests and notices, the
 //! acceptor answers on the same connection. Within a class, messages to a peer arrive in the order
-//! they were sent, or their connection is lost.
+//! they were sent, or their connection is lost. A change between the direct link and a [relay] route counts as a new
+//! connection.
 
 mod acceptor;
 mod config;
@@ -25,6 +26,7 @@ mod peer;
 mod peer_liveness;
 mod pending;
 mod pending_handshakes;
+mod relay;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod tls;
@@ -32,6 +34,7 @@ pub mod tls;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -39,7 +42,7 @@ use actors::id::NodeId;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
-pub use config::{Nonces, Secret, TransportConfig};
+pub use config::{Nonces, Secret, TransportConfig, ROUND_TRIP_MAX};
 pub use connector::{Arrived, ByteStream, Certified, Connector, Listener, TcpConnector};
 pub use counters::TransportCounters;
 pub use handshake::Refusal;
@@ -154,7 +157,7 @@ pub enum Admission {
 
 /// Remembers, durably, in which directory and run each node id was seen.
 pub trait PeerLedger: Send + Sync + 'static {
-    /// Asked once per connection, only about peers that have proven themselves.
+    /// Asked once per connection and per probe of a relay route, only about peers that have proven themselves.
     fn admit(&self, node: NodeId, run: Run) -> Admission;
 }
 
@@ -202,6 +205,18 @@ impl Shared {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .contains_key(&id)
+    }
+
+    fn directly_connected(&self) -> Vec<NodeId> {
+        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let connected = peers.values().filter(|peer| peer.boot().is_some());
+        connected.map(|peer| peer.id).collect()
+    }
+
+    fn report(&self, peer: NodeId, event: PeerEvent) {
+        if catch_unwind(AssertUnwindSafe(|| self.handler.peer(peer, event))).is_err() {
+            tracing::error!(peer, ?event, "handler panicked over a peer event");
+        }
     }
 }
 
@@ -275,6 +290,9 @@ impl Transport {
             for class in classes(shared.config.quarantined) {
                 dialer::start(shared.clone(), peer.clone(), *class);
             }
+            if !shared.config.quarantined {
+                relay::start(shared.clone(), peer);
+            }
         }
         gone
     }
@@ -309,9 +327,14 @@ impl Transport {
     /// As [`request`](Self::request), without a future: `done` is called exactly once, before this
     /// returns if nothing can be sent, else on the transport's thread. It must not block.
     pub fn request_with(&self, to: NodeId, class: Class, kind: u8, body: Bytes, deadline: Duration, done: Done) {
-        match self.shared.peer(to) {
-            Some(peer) => peer.link(class).request(kind, &body, deadline, done),
-            None => done(Err(SendError::NotSent(to))),
+        let Some(peer) = self.shared.peer(to) else {
+            return done(Err(SendError::NotSent(to)));
+        };
+        match peer.route() {
+            Some(route) => self
+                .shared
+                .request_via((route.via, to), (class, kind), body, deadline, done),
+            None => peer.link(class).request(kind, &body, deadline, done),
         }
     }
 
@@ -321,12 +344,33 @@ impl Transport {
     /// `NotSent`: it was not even queued.
     pub fn notify(&self, to: NodeId, class: Class, kind: u8, body: Bytes) -> Result<(), SendError> {
         let peer = self.shared.peer(to).ok_or(SendError::NotSent(to))?;
-        peer.link(class).notify(kind, Role::Notice, &body)
+        match peer.route() {
+            Some(route) => self.shared.notify_via((route.via, to), (class, kind), body),
+            None => peer.link(class).notify(kind, Role::Notice, &body),
+        }
     }
 
-    /// Which run of `peer` is connected on the Control class now.
+    /// Which run of `peer` is connected on the Control class now, directly or through a relay.
     pub fn boot_of(&self, peer: NodeId) -> Option<u64> {
-        self.shared.peer(peer)?.boot()
+        self.shared.peer(peer)?.reachable_boot()
+    }
+
+    /// The node through which `peer` is reached while the direct link is down.
+    pub fn relay_of(&self, peer: NodeId) -> Option<NodeId> {
+        let peer = self.shared.peer(peer)?;
+        peer.route().filter(|_| peer.boot().is_none()).map(|route| route.via)
+    }
+
+    /// The estimated round-trip time to `peer`, at most [`ROUND_TRIP_MAX`]; zero before the first measurement.
+    pub fn round_trip(&self, peer: NodeId) -> Duration {
+        self.shared.peer(peer).map_or(Duration::ZERO, |peer| peer.round_trip())
+    }
+
+    /// The longest [`Self::round_trip`] among the peers that can be reached.
+    pub fn round_trip_max(&self) -> Duration {
+        let peers = self.shared.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let reachable = peers.values().filter(|peer| peer.reachable_boot().is_some());
+        reachable.map(|peer| peer.round_trip()).max().unwrap_or_default()
     }
 
     /// When anything was last received from `peer`, on the clock's monotonic milliseconds; `None`:

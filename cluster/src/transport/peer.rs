@@ -1,21 +1,38 @@
-//! What is kept per peer: a link for each class, when it was last heard, which run of it is connected.
+//! What is kept per peer: a link for each class, when it was last heard, which run of it is connected, the
+//! round-trip time, and the relay route.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use actors::id::NodeId;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::counters::Counters;
 use super::link::Link;
-use super::{Class, TransportConfig};
+use super::{Class, TransportConfig, ROUND_TRIP_MAX};
 use crate::address::Address;
+
+/// How a peer is reached while the direct link is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub via: NodeId,
+    /// Of the peer's process.
+    pub boot: u64,
+}
 
 pub struct Peer {
     pub id: NodeId,
     pub address: Address,
     links: [Arc<Link>; Class::ALL.len()],
     boot: Mutex<Option<u64>>,
+    /// When the direct Control connection was made.
+    connected_ms: AtomicU64,
+    /// Notified when that connection ends.
+    pub disconnected: Notify,
+    route: Mutex<Option<Route>>,
+    round_trip_ms: AtomicU64,
     /// One more than the clock's milliseconds; 0 for never.
     heard: AtomicU64,
     /// Ends every connection with this peer: the transport stops, or the peer is no member any more.
@@ -36,6 +53,10 @@ impl Peer {
             address,
             links,
             boot: Mutex::new(None),
+            connected_ms: AtomicU64::new(0),
+            disconnected: Notify::new(),
+            route: Mutex::new(None),
+            round_trip_ms: AtomicU64::new(0),
             heard: AtomicU64::new(0),
             closed,
         }
@@ -49,8 +70,43 @@ impl Peer {
         *self.boot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn set_boot(&self, boot: Option<u64>) {
-        *self.boot.lock().unwrap_or_else(PoisonError::into_inner) = boot;
+    pub fn set_connected(&self, boot: u64, now_ms: u64) {
+        self.connected_ms.store(now_ms, Relaxed);
+        *self.boot.lock().unwrap_or_else(PoisonError::into_inner) = Some(boot);
+    }
+
+    pub fn set_disconnected(&self) {
+        *self.boot.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.disconnected.notify_one();
+    }
+
+    /// The age of the direct Control connection; 0 without one.
+    pub fn connected_for_ms(&self, now_ms: u64) -> u64 {
+        self.boot()
+            .map_or(0, |_| now_ms.saturating_sub(self.connected_ms.load(Relaxed)))
+    }
+
+    pub fn route(&self) -> Option<Route> {
+        *self.route.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_route(&self, route: Option<Route>) {
+        *self.route.lock().unwrap_or_else(PoisonError::into_inner) = route;
+    }
+
+    pub fn reachable_boot(&self) -> Option<u64> {
+        self.boot().or_else(|| self.route().map(|route| route.boot))
+    }
+
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_millis(self.round_trip_ms.load(Relaxed))
+    }
+
+    /// The estimate rises at once and falls by half per sample at most: a timeout that is too short costs more.
+    pub fn record_round_trip(&self, sample: Duration) {
+        let estimate = sample.min(ROUND_TRIP_MAX).max(self.round_trip() / 2);
+        self.round_trip_ms
+            .store(u64::try_from(estimate.as_millis()).unwrap_or(u64::MAX), Relaxed);
     }
 
     pub fn heard(&self, now_ms: u64) {

@@ -2,6 +2,7 @@
 
 mod crashes;
 mod cuts;
+mod elections;
 mod group;
 mod log;
 mod membership;

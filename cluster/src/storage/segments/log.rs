@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use actors::id::ShardId;
 use bytes::Bytes;
@@ -202,6 +203,11 @@ impl LogStore for SegmentLog {
 
     fn durable_changes(&self) -> u64 {
         self.queue.lock().durable.changes
+    }
+
+    fn unsynced_age(&self) -> Duration {
+        let since = self.queue.lock().writing_since;
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn counters(&self) -> LogCounters {

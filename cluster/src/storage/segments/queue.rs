@@ -9,6 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::thread::ThreadId;
 
 use actors::id::ShardId;
+use tokio::time::Instant;
 
 use super::batch::Mark;
 use super::index::Index;
@@ -36,6 +37,8 @@ pub struct State {
     waiting_bytes: usize,
     /// Taken by the writer and not yet in the index.
     pub writing: Vec<Arc<LogOp>>,
+    /// When the writer took them.
+    pub writing_since: Option<Instant>,
     /// What is there once all of these are written.
     pub extents: BTreeMap<ShardId, Extent>,
     /// What was written.
@@ -151,6 +154,7 @@ impl Queue {
         // What was left is as due as before.
         state.due = !state.waiting.is_empty();
         state.writing = batch.iter().map(|item| item.op.clone()).collect();
+        state.writing_since = Some(Instant::now());
         drop(state);
         self.room.notify_all();
         Some(batch)

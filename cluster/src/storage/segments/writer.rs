@@ -97,6 +97,7 @@ impl Writer {
     fn settle(&self, items: &[Item], outcome: io::Result<Written>) -> Option<String> {
         let mut state = self.queue.lock();
         state.writing.clear();
+        state.writing_since = None;
         match outcome {
             Ok(written) if state.failed.is_none() => {
                 state.counters.fsyncs += u64::from(written.synced);

@@ -7,5 +7,6 @@ mod levels;
 mod names;
 mod peers;
 mod proxy;
+mod relay;
 mod tls;
 mod traffic;

@@ -78,6 +78,8 @@ metrics_table! {
         "Bytes written to the log store.";
     LOG_SYNC_SECONDS Histogram "holdfast_log_sync_seconds" [] "seconds"
         "Time of one write and sync of the log store.";
+    LOG_UNSYNCED_AGE Gauge "holdfast_log_unsynced_age_seconds" [] "seconds"
+        "Age of the oldest write of the log store that the disk has not completed; 0 if there is none.";
     STATE_UNFLUSHED_BYTES Gauge "holdfast_state_unflushed_bytes" [] "bytes"
         "Bytes of state in memory that a flush would write.";
     STATE_FLUSHES Counter "holdfast_state_flushes_total" [] "flushes"
@@ -105,7 +107,11 @@ metrics_table! {
     DEVICES_QUARANTINED Counter "holdfast_devices_quarantined_total" [] "devices"
         "Devices put into quarantine because an event could not be applied. Any needs a person.";
     PEER_CONNECTED Gauge "holdfast_peer_connected" ["peer"] "1"
-        "1 while this node is connected to the peer, else 0. NaN once that one has left the cluster.";
+        "1 while this node is connected to the peer directly, else 0. NaN once that one has left the cluster.";
+    PEER_RELAYED Gauge "holdfast_peer_relayed" ["peer"] "1"
+        "1 while the direct link to the peer is down and a third node relays the traffic, else 0.";
+    PEER_ROUND_TRIP Gauge "holdfast_peer_round_trip_seconds" ["peer"] "seconds"
+        "Estimated round-trip time to the peer, at most 1. NaN while the peer is unreachable.";
     PEER_REJECTED Counter "holdfast_peer_rejected_total" ["reason"] "connections"
         "Peer connections or frames refused, by reason.";
     DAMAGE_FOUND Counter "holdfast_damage_found_total" ["store"] "findings"

@@ -1,0 +1,58 @@
+//! Decides whether the disk counts as stalled, from the age of the oldest write that is not synced yet.
+//!
+//! Pure: ages and time in, verdict out.
+
+use std::time::Duration;
+
+/// A write, an fsync or a worker thread that takes this long has stalled.
+pub const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// A stalled disk has recovered once no write was older than this …
+const RECOVERED_BELOW: Duration = Duration::from_secs(1);
+/// … for this long, so that leaderships do not return between two stalls.
+const RECOVERED_FOR_MS: u64 = 3_000;
+
+#[derive(Default)]
+pub struct DiskStall {
+    /// While stalled: when a slow write was seen last.
+    slow_at_ms: Option<u64>,
+}
+
+impl DiskStall {
+    /// Returns whether the disk counts as stalled.
+    pub fn observe(&mut self, unsynced_age: Duration, now_ms: u64) -> bool {
+        let limit = match self.slow_at_ms {
+            Some(_) => RECOVERED_BELOW,
+            None => STALLED_AFTER,
+        };
+        self.slow_at_ms = match unsynced_age >= limit {
+            true => Some(now_ms),
+            false => self.slow_at_ms.filter(|at| now_ms < at + RECOVERED_FOR_MS),
+        };
+        self.slow_at_ms.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_begins_with_one_old_write_and_ends_after_a_quiet_period() {
+        let mut stall = DiskStall::default();
+        for (now_ms, age_ms, stalled) in [
+            (0, 4_999, false),
+            (1_000, 5_000, true),
+            (2_000, 0, true),
+            (3_500, 1_000, true),
+            (6_000, 10, true),
+            (6_500, 10, false),
+            (8_000, 2_000, false),
+        ] {
+            assert_eq!(
+                stall.observe(Duration::from_millis(age_ms), now_ms),
+                stalled,
+                "{now_ms}"
+            );
+        }
+    }
+}

@@ -1,0 +1,132 @@
+#![allow(clippy::unwrap_used)]
+//! A connected majority serves with a broken link, a hung disk and distant nodes, and the status names the fault.
+
+use std::time::Duration;
+
+use holdfast_tests::harness::{client, eventually, Cluster, Plan};
+use reqwest::Method;
+use serde_json::{json, Value};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+const LEASE: &str = "/api/v1/chaos/leases/fault";
+
+fn start() -> Cluster {
+    let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
+    Cluster::start_plan(Plan { nodes: 3, env })
+}
+
+/// The body of a successful answer.
+fn call(cluster: &Cluster, node: u64, method: Method, path: &str, body: &Value) -> Result<Value, String> {
+    let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(node).http));
+    let request = request.bearer_auth(&cluster.file.token).json(body);
+    cluster.runtime().block_on(async {
+        let answer = request.send().await.map_err(|error| error.to_string())?;
+        let status = answer.status();
+        let body: Value = answer.json().await.unwrap_or_default();
+        match status.is_success() {
+            true => Ok(body),
+            false => Err(format!("{path} at node {node}: {status} {body}")),
+        }
+    })
+}
+
+fn get(cluster: &Cluster, node: u64, path: &str) -> Result<Value, String> {
+    call(cluster, node, Method::GET, path, &Value::Null)
+}
+
+fn inject(cluster: &Cluster, node: u64, fault: &Value) {
+    let lease = json!({ "fault": fault, "ttl_ms": 600_000 });
+    call(cluster, node, Method::PUT, LEASE, &lease).unwrap();
+}
+
+fn heal(cluster: &Cluster, node: u64) {
+    call(cluster, node, Method::DELETE, LEASE, &Value::Null).unwrap();
+    eventually("the node is ready", PATIENCE, || get(cluster, node, "/readyz"));
+}
+
+fn write(cluster: &Cluster, node: u64, number: u32) -> Result<Value, String> {
+    let path = format!("/api/v1/devices/pump-{number}");
+    call(cluster, node, Method::PUT, &path, &json!({}))?;
+    let patch = json!({ "desired": { "node": node } });
+    call(cluster, node, Method::PATCH, &format!("{path}/twin"), &patch)
+}
+
+/// Waits until the node writes `devices` devices in a row, and answers a read of all shards.
+fn serves(cluster: &Cluster, node: u64, devices: u32) {
+    eventually("the node serves", PATIENCE, || {
+        (0..devices).try_for_each(|number| write(cluster, node, number).map(drop))?;
+        get(cluster, node, "/api/v1/devices")?;
+        get(cluster, node, "/readyz")
+    });
+}
+
+fn status_says(cluster: &Cluster, node: u64, text: &str) {
+    eventually("the status names the fault", PATIENCE, || {
+        let warnings = get(cluster, node, "/api/v1/cluster")?["worries"].to_string();
+        warnings.contains(text).then_some(()).ok_or(warnings)
+    });
+}
+
+#[test]
+fn every_node_serves_every_shard_with_a_broken_link() {
+    let cluster = start();
+    inject(
+        &cluster,
+        1,
+        &json!({ "kind": "link.drop", "peer": 2, "direction": "out" }),
+    );
+    status_says(&cluster, 3, "no direct connection to node 2, relayed through node 3");
+    for node in cluster.ids() {
+        serves(&cluster, node, 16);
+    }
+    eventually("the metrics name the link", PATIENCE, || {
+        let gauges = ["connected", "relayed"].map(|name| cluster.counter(1, &format!("holdfast_peer_{name}")));
+        (gauges == [1.0, 1.0]).then_some(()).ok_or(format!("{gauges:?}"))
+    });
+}
+
+#[test]
+fn a_node_with_a_hung_disk_is_not_ready_and_leads_nothing() {
+    let cluster = start();
+    for operation in ["sync", "write"] {
+        serves(&cluster, 1, 8);
+        inject(&cluster, 1, &json!({ "kind": "disk.stall", "on": operation }));
+        eventually("node 1 is not ready", PATIENCE, || {
+            (0..8).for_each(|number| drop(write(&cluster, 2, number)));
+            match get(&cluster, 1, "/readyz") {
+                Err(problem) if problem.contains("disk") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        });
+        eventually("the others lead everything", PATIENCE, || {
+            let status = get(&cluster, 2, "/api/v1/cluster")?;
+            let mut groups = status["shards"].as_array().unwrap().iter().chain([&status["catalog"]]);
+            let moved = groups.all(|group| group["leader"] == 2 || group["leader"] == 3);
+            let age = cluster.counter(1, "holdfast_log_unsynced_age_seconds");
+            let reported = status["healthy"] == false && age > 1.0;
+            (moved && reported).then_some(()).ok_or(format!("{age} {status}"))
+        });
+        assert!(cluster.try_command(&["cluster", "status"]).is_err());
+        serves(&cluster, 2, 8);
+        heal(&cluster, 1);
+    }
+}
+
+#[test]
+fn round_trips_of_300_ms_serve_and_fail_over_with_default_settings() {
+    let cluster = start();
+    for node in cluster.ids() {
+        inject(
+            &cluster,
+            node,
+            &json!({ "kind": "link.latency", "peer": "*", "ms": 150 }),
+        );
+    }
+    eventually("the round trips are measured", PATIENCE, || {
+        let sum = cluster.counter(1, "holdfast_peer_round_trip_seconds");
+        (sum >= 0.59).then_some(()).ok_or(sum.to_string())
+    });
+    serves(&cluster, 1, 3);
+    cluster.kill(3);
+    serves(&cluster, 2, 3);
+}
