@@ -4,12 +4,11 @@
 
 use std::path::PathBuf;
 
-use node_base::config;
 use node_base::observe::logs::FILTER_DEFAULT;
 use node_cli::cluster::{check_ports, look, running, Directory, Plan, ALLOW_DRILLS, DEFAULT_BASE_PORT};
 use node_cli::failure::{Exit, Failure};
 use node_cli::output::{self, Output};
-use node_cli::{bad_config, console, DevArgs};
+use node_cli::{bad_config, console, environment, DevArgs};
 
 use super::node::ended;
 use crate::serve;
@@ -98,7 +97,8 @@ fn run_in(path: PathBuf, args: &DevArgs, output: Output) -> Result<(), Failure> 
     drop(lock);
     let drills = args.allow_drills || directory.file.allow_drills;
     let variables = drills.then_some(ALLOW_DRILLS);
-    let mut config = config::load_with(&directory.file.nodes[0].config, variables.as_slice()).map_err(bad_config)?;
+    let mut config =
+        environment::load_local(&directory.file.nodes[0].config, variables.as_slice()).map_err(bad_config)?;
     // What to try first must not drown in what operators want to know.
     if config.log.filter == FILTER_DEFAULT {
         config.log.filter = "warn,openraft=error".to_owned();

@@ -12,7 +12,16 @@ pub fn run(args: &NodeArgs) -> Result<(), Failure> {
     #[cfg(feature = "planted")]
     node_cli::planted::choose()?;
     let config = config::load(&args.config).map_err(bad_config)?;
+    if args.exit_with_stdin {
+        std::thread::spawn(exit_with_stdin);
+    }
     serve::run(config, serve::Events::default()).map_err(ended)
+}
+
+/// The kernel closes the parent's end of the pipe however the parent ends.
+fn exit_with_stdin() {
+    let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+    let _ = nix::sys::signal::raise(nix::sys::signal::Signal::SIGKILL);
 }
 
 const SHORTAGE: &str = "start it again, as a service manager does; if that does not help, allow it more open files \
@@ -41,8 +50,17 @@ pub fn ended(error: ServeError) -> Failure {
         ),
         ServeError::Begun { .. } => (
             Exit::BadInput,
-            "put its data back, or let it join the cluster under a new id (`holdfast cluster rejoin`); to begin \
-             another cluster, make an empty file of that name",
+            "put its data back, restore it (`holdfast backup restore --this-node`), or let it join the cluster under a \
+             new id (`holdfast cluster rejoin`); to begin another cluster, make an empty file of that name",
+        ),
+        ServeError::MisplacedData { .. } => (
+            Exit::BadInput,
+            "move that data into the node's data directory and give it to the node's user, or point \
+             HOLDFAST_NODE_DATA_DIR at it; to start empty, move it elsewhere",
+        ),
+        ServeError::PeerCertificate(_) => (
+            Exit::BadInput,
+            "issue and install a certificate for this node id, then start the node again (docs/repair.md)",
         ),
         ServeError::BeginsForEver { .. } => (
             Exit::BadInput,
@@ -130,6 +148,7 @@ mod tests {
             (disk(libc::EAGAIN), Exit::Internal, false),
             (ServeError::BeginAnew("state is damaged".into()), Exit::Internal, false),
             (ServeError::Unfit("no root key".into()), Exit::BadInput, true),
+            (ServeError::PeerCertificate("names node 2".into()), Exit::BadInput, true),
             (ServeError::Join("nobody answers".into()), Exit::Unavailable, false),
             (
                 ServeError::Start(StartError::Identity("another node's".into())),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use actors::device::next_era;
 use actors::id::{NodeId, ShardId};
+use actors::level::Level;
 use actors::time::Timestamp;
 use actors::wire::codec;
 use bytes::Bytes;
@@ -52,7 +53,7 @@ impl Founding {
     /// The disk is full or failed. The directories are then of no use.
     pub fn found(&self, restored: Restoration, groups: &[Renewed]) -> io::Result<()> {
         let members: Vec<Member> = self.nodes.iter().map(|node| node.member.clone()).collect();
-        let uuid_of = |node| self.uuid(node, groups);
+        let uuid_of = |node| node_uuid(&self.cluster_id, &self.salt, node, groups);
         let catalog = self.rewrite_catalog(&*restored.store, &members, &uuid_of)?;
         for group in groups {
             let voters = catalog.placement(group.shard).map(|placement| &placement.voters[..]);
@@ -77,21 +78,10 @@ impl Founding {
                 (node, uuid_of(node)),
                 data_dir,
                 &|to| place(&dir, to),
-                (&catalog, groups),
+                (&catalog, groups, level),
             )?;
-            // Else its peers would refuse it at first.
-            Identity::mark_level(data_dir, level).map_err(io::Error::other)?;
         }
         Ok(())
-    }
-
-    /// Names the directory of a node: the same on every machine where the same moment is restored for the same cluster,
-    /// and another one for anything else. So nodes that do not fit together do not meet.
-    fn uuid(&self, node: NodeId, groups: &[Renewed]) -> u128 {
-        let mut positions: Vec<_> = groups.iter().map(|group| (group.shard, group.position)).collect();
-        positions.sort_unstable();
-        let named = codec::encode(&(&self.cluster_id, &self.salt, node, positions));
-        xxhash_rust::xxh3::xxh3_128(&named)
     }
 
     /// Names the new nodes, and places the shards on them as a first start would.
@@ -132,11 +122,15 @@ impl Founding {
         (node, uuid): (NodeId, u128),
         dir: &Path,
         place_state: &dyn Fn(&Path) -> io::Result<()>,
-        (catalog, groups): (&Catalog, &[Renewed]),
+        (catalog, groups, level): (&Catalog, &[Renewed], Level),
     ) -> io::Result<()> {
+        let lock = DirLock::acquire(dir).map_err(io::Error::other)?;
+        if Identity::read(dir).map_err(io::Error::other)?.is_some() {
+            let reason = format!("{} holds a node's data", dir.display());
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+        }
         let unfinished = dir.join(UNFINISHED);
         fs::create_dir_all(&unfinished)?;
-        let lock = DirLock::acquire(dir).map_err(io::Error::other)?;
         let wanted = Wanted {
             cluster_id: self.cluster_id.clone(),
             node_id: node,
@@ -157,9 +151,20 @@ impl Founding {
         }
         begin_log(dir, (node, uuid), &held)?;
         identity.mark_initialised(dir).map_err(io::Error::other)?;
+        // Its peers would reject it otherwise.
+        Identity::mark_level(dir, level).map_err(io::Error::other)?;
+        fs::remove_dir_all(unfinished)?;
         drop(lock);
-        fs::remove_dir_all(unfinished)
+        fs::File::open(dir)?.sync_all()
     }
+}
+
+/// The uuid of a restored node: the same on every machine that restores the same state for the same cluster, and
+/// different otherwise, so that nodes with different states reject each other.
+pub fn node_uuid(cluster_id: &str, salt: &str, node: NodeId, groups: &[Renewed]) -> u128 {
+    let mut positions: Vec<_> = groups.iter().map(|group| (group.shard, group.position)).collect();
+    positions.sort_unstable();
+    xxhash_rust::xxh3::xxh3_128(&codec::encode(&(cluster_id, salt, node, positions)))
 }
 
 /// All replicas have the same rows, so they begin with the same membership, as if the last entry had brought it.

@@ -15,7 +15,7 @@ mod source;
 pub use crate::raft::group::Logged;
 pub use crate::raft::machine::Position;
 pub use base::{Base, BaseHead, Row};
-pub use founding::{Founding, NewNode};
+pub use founding::{node_uuid, Founding, NewNode};
 pub use receipts::receipts_of;
 pub use renewal::Renewed;
 pub use restoration::{GroupReplay, GroupRows, Replayed, Restoration};

@@ -24,9 +24,10 @@ use crate::storage::damage::{self, Damage, Found};
 use crate::storage::damage_detection::{DamageDetectingLog, DamageDetectingState};
 use crate::storage::disk_space::HasSpace;
 use crate::storage::fault::DiskFaults;
-use crate::storage::identity::{DirLock, Fresh, Identity, IdentityError, Wanted, UNFINISHED};
+use crate::storage::identity::{DirLock, Fresh, Identity, IdentityError, Wanted};
 use crate::storage::known_peers::KnownPeers;
 use crate::storage::memory::{MemoryLog, MemoryState};
+use crate::storage::restore_marker::RestoreMarker;
 use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{images, log_watermark, shard_watermarks, LogStore, StateStore, StorageOpenError};
@@ -131,9 +132,16 @@ pub fn open(mut opening: Opening<'_>) -> Result<Disk, StartError> {
         Refused::Ends(error) => error,
         Refused::Lost(reason) => StartError::Identity(reason),
     })?;
-    if dir.join(UNFINISHED).exists() {
-        let unfinished = IdentityError::Unfinished { dir: dir.clone() };
-        return Err(StartError::Identity(unfinished.to_string()));
+    match RestoreMarker::read(dir) {
+        RestoreMarker::Absent => {}
+        RestoreMarker::Unfinished => {
+            let unfinished = IdentityError::Unfinished { dir: dir.clone() };
+            return Err(StartError::Identity(unfinished.to_string()));
+        }
+        RestoreMarker::Stale => {
+            let removed = RestoreMarker::remove_stale(dir).is_ok();
+            tracing::warn!(dir = %dir.display(), removed, "ignoring a restore marker that a failed drill left behind");
+        }
     }
     let now = opening.clock.now();
     let mut damage = Damage::read(dir, now).map_err(disk_error(format!("cannot read {}", dir.display())))?;

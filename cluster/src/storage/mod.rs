@@ -18,6 +18,7 @@ pub mod known_peers;
 pub mod log_watermark;
 pub mod memory;
 pub mod reserve;
+pub mod restore_marker;
 pub mod rocks;
 pub mod segments;
 pub mod shard_watermarks;

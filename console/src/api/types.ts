@@ -274,6 +274,7 @@ export interface Backups {
   waiting_bytes: number;
   last_drill?: Drill | null;
   last_passed?: Drill | null;
+  drill_overdue?: boolean;
   trouble?: { error: string; since: string } | null;
   bases?: { done: number; total: number; since: string } | null;
 }

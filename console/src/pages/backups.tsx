@@ -36,6 +36,7 @@ export function Backups() {
               ['Written every', span(body.interval_seconds * 1000)],
               ['Waits for the depot', bytes(body.waiting_bytes)],
               ['Last restored for a trial', body.last_passed ? <Ago key="passed" at={body.last_passed.at} /> : <Badge tone="warn">never</Badge>],
+              ...(body.drill_overdue ? [['Restore drill', <Badge key="overdue" tone="bad">overdue</Badge>] as [string, React.ReactNode]] : []),
               ...(drill && !drill.passed
                 ? [['The last trial', <Badge key="drill" tone="bad">{drill.problems.join('; ') || 'failed'}</Badge>] as [string, React.ReactNode]]
                 : []),

@@ -44,8 +44,11 @@ pub async fn last(depot: &Depot, history: &History) -> Result<(Option<DrillRepor
     let listed = depot.list(&history.drills()).await?;
     let mut last = None;
     for listed in listed.iter().rev().take(LOOKED_AT_MAX) {
-        let Some(report) = depot.get_json::<DrillReport>(&listed.name).await? else {
-            continue;
+        let report = match depot.get_json::<DrillReport>(&listed.name).await {
+            Ok(Some(report)) => report,
+            // A damaged report proves nothing, and must not hide the others.
+            Ok(None) | Err(DepotError::Damaged { .. }) => continue,
+            Err(error) => return Err(error),
         };
         let passed = report.passed.then(|| report.clone());
         last = last.or(Some(report));
@@ -80,6 +83,10 @@ mod tests {
             };
             write(&depot, &history, &report).await.unwrap();
         }
+        depot
+            .put(&history.drill(Timestamp(4_000)), vec!["{".into()])
+            .await
+            .unwrap();
         let (newest, passed) = last(&depot, &history).await.unwrap();
         assert_eq!(newest.map(|report| report.at), Some(Timestamp(3_000)));
         assert_eq!(passed.map(|report| report.at), Some(Timestamp(2_000)));

@@ -5,7 +5,9 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // depots live in real time
 
 pub mod configured;
+pub mod current_name;
 pub mod depot;
+pub mod drill_monitor;
 pub mod drills;
 pub mod erasure;
 pub mod format;

@@ -15,6 +15,7 @@ use node_base::observe::metrics::names;
 use tokio::time::{sleep, timeout};
 
 use crate::depot::{Depot, DepotError};
+use crate::drill_monitor::DrillMonitor;
 use crate::drills::{self, DrillReport};
 use crate::erasure::{self, Erasure};
 use crate::keeper::{Groups, Keeper, State, Trouble};
@@ -30,6 +31,7 @@ const OPEN_AGAIN: Duration = Duration::from_secs(10);
 
 /// A node's keeper, from the moment on that the depot could be opened, and the depot as those see it who ask.
 pub struct Service {
+    pub drills: DrillMonitor,
     place: String,
     interval: Duration,
     opened: OnceLock<Opened>,
@@ -81,6 +83,7 @@ impl Service {
     /// `faults`: what drills may do to the depot as this node sees it.
     pub fn new(depot: &DepotSettings, keeper: &KeeperSettings, faults: Arc<Faults>) -> Self {
         Self {
+            drills: DrillMonitor::default(),
             place: depot.place.clone(),
             interval: keeper.interval,
             opened: OnceLock::new(),
@@ -184,7 +187,7 @@ impl Service {
         }
     }
 
-    fn of_history(&self) -> Result<(&Depot, History), DepotError> {
+    pub(crate) fn of_history(&self) -> Result<(&Depot, History), DepotError> {
         let Some(opened) = self.opened.get() else {
             let trouble = self.trouble().as_ref().map(|trouble| trouble.error.clone());
             return Err(DepotError::Unreachable(trouble.unwrap_or_else(just_begun)));

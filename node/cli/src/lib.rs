@@ -20,6 +20,7 @@ mod delivery;
 pub mod demo;
 mod device;
 mod enrollment;
+pub mod environment;
 pub mod failure;
 mod feed;
 mod group;
@@ -41,6 +42,7 @@ mod rule;
 mod sim;
 mod start;
 mod support;
+pub mod systemd;
 mod table;
 mod tenant;
 #[cfg(test)]

@@ -375,7 +375,11 @@ fn command(
     let log = dir.with_extension("log");
     let output = File::create(&log).map_err(|e| HarnessError::new(log.display(), e))?;
     let errors = output.try_clone().map_err(|e| HarnessError::new(log.display(), e))?;
-    let child = Command::new(node_base::program::this())
+    let mut command = Command::new(node_base::program::this());
+    for name in crate::environment::ignored_by_temporary_cluster() {
+        command.env_remove(name);
+    }
+    let child = command
         .args(arguments)
         .arg("--dir")
         .arg(dir)

@@ -22,6 +22,9 @@ pub struct NodeArgs {
     /// The node's configuration file
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
+    /// Exit at once when standard input is closed; for the scratch node of a restore drill
+    #[arg(long, hide = true)]
+    pub exit_with_stdin: bool,
 }
 
 #[derive(clap::Args, Debug)]

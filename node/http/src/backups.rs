@@ -2,6 +2,7 @@
 
 use actix_web::HttpResponse;
 use actors::id::DeviceKey;
+use node_backup::drill_monitor::DrillStatus;
 use node_backup::drills::DrillReport;
 use node_backup::service::{Bases, NotErased, Overview, Service};
 use node_backup::DepotError;
@@ -37,6 +38,10 @@ pub struct BackupView {
     pub last_drill: Option<DrillView>,
     /// The last one that passed.
     pub last_passed: Option<DrillView>,
+    /// When the next scheduled drill is due. Null: drills are off, or there is no backup yet.
+    pub next_drill_at: Option<String>,
+    /// No drill has passed within a day after one was due.
+    pub drill_overdue: bool,
 }
 
 /// Why this node writes no backup at the moment.
@@ -100,10 +105,12 @@ impl BackupView {
             bases: None,
             last_drill: None,
             last_passed: None,
+            next_drill_at: None,
+            drill_overdue: false,
         }
     }
 
-    fn of(overview: Overview) -> Self {
+    fn of(overview: Overview, mut drills: DrillStatus) -> Self {
         let Overview { state, interval, depot } = overview;
         let trouble = state.trouble.map(|trouble| TroubleView {
             since: stamp::text(trouble.since),
@@ -113,6 +120,9 @@ impl BackupView {
             Ok(found) => (found, None),
             Err(error) => (Default::default(), Some(error)),
         };
+        for report in found.last_drill.iter().chain(&found.last_passed) {
+            drills.add(report);
+        }
         let unread = unread.map(|error| TroubleView {
             since: stamp::text(now()),
             error: error.to_string(),
@@ -129,8 +139,10 @@ impl BackupView {
             trouble: trouble.or(unread),
             waiting_bytes: state.spool_bytes,
             bases: found.bases.map(BasesView::from),
-            last_drill: found.last_drill.map(DrillView::from),
-            last_passed: found.last_passed.map(DrillView::from),
+            next_drill_at: drills.next_at().map(stamp::text),
+            drill_overdue: drills.is_overdue(now()),
+            last_drill: drills.last.map(DrillView::from),
+            last_passed: drills.last_passed.map(DrillView::from),
         }
     }
 }
@@ -139,7 +151,7 @@ impl BackupView {
     responses((status = 200, description = "Which moments can be restored, and when a restore was last tried", body = BackupView)))]
 pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
     let view = match &context.app.config.backups {
-        Some(backups) => BackupView::of(backups.overview().await),
+        Some(backups) => BackupView::of(backups.overview().await, backups.drills.status()),
         None => BackupView::nothing(),
     };
     Ok(HttpResponse::Ok().json(view))

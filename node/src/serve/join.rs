@@ -12,7 +12,7 @@ use node_base::https;
 use serde_json::{json, Value};
 use tracing::{info, warn};
 
-use super::{begin, ServeError};
+use super::{begin, misplaced_data, ServeError};
 
 /// How long the cluster may take to let this node in.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
@@ -46,6 +46,7 @@ pub async fn who(config: &NodeConfig) -> Result<Who, ServeError> {
     }
     match config.node.id {
         Some(id) if config.cluster.join.is_empty() => {
+            misplaced_data::check(config)?;
             begin::check(config)?;
             Ok(Who {
                 id,

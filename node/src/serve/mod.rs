@@ -17,9 +17,11 @@ mod kafka;
 mod keys;
 mod looking_back;
 mod machine;
+mod misplaced_data;
 mod notify;
 mod reload;
 mod restart;
+mod restore_drill;
 mod root_key;
 mod routes;
 mod run;
@@ -70,6 +72,12 @@ pub enum ServeError {
     /// A founder that may begin its cluster, and could do so again whenever its data is not there.
     #[error("{} lets this node begin its cluster once, and it cannot remove the file afterwards: {source}", file.display())]
     BeginsForEver { file: PathBuf, source: std::io::Error },
+    /// A founder would start empty although its data is on this machine.
+    #[error("the data directory {} is empty, but {} holds this node's data", dir.display(), found.display())]
+    MisplacedData { dir: PathBuf, found: PathBuf },
+    /// The certificate for peers is not valid for this node's id. A restart does not fix that.
+    #[error("{0}")]
+    PeerCertificate(String),
     /// No cluster let this node in.
     #[error("{0}")]
     Join(String),

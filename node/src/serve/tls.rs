@@ -52,7 +52,7 @@ pub fn authority(control: &Arc<Control>) -> Authority {
 /// What this node shows to the others; `None`: peers are plain.
 ///
 /// # Errors
-/// `Join`: the certificate names another node than this one turned out to be.
+/// `PeerCertificate`: the certificate names another node than this one turned out to be.
 pub fn peers(control: &Arc<Control>, id: NodeId) -> Result<Option<Arc<PeerTls>>, ServeError> {
     let config = control.start();
     let Some(peers) = config.tls.peers.clone() else {
@@ -63,7 +63,7 @@ pub fn peers(control: &Arc<Control>, id: NodeId) -> Result<Option<Arc<PeerTls>>,
     }
     let tls = PeerTls::new(&config.cluster.id, id, peers.identity, peers.mode)
         .map_err(|error| {
-            ServeError::Join(format!(
+            ServeError::PeerCertificate(format!(
                 "tls.peer_ca_file: {error}; this is node {id}, and stays it: issue a certificate with the cluster's CA \
                  (`holdfast cert issue --node {id} …`), put it where tls.cert_file and tls.key_file say, and start again"
             ))

@@ -95,7 +95,10 @@ impl From<DepotError> for io::Error {
 fn of_disk(object: &str, kind: io::ErrorKind, told: String) -> DepotError {
     match kind {
         io::ErrorKind::NotFound => DepotError::Missing(object.to_owned()),
-        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => DepotError::Permission(told),
+        io::ErrorKind::PermissionDenied => DepotError::Permission(told),
+        io::ErrorKind::ReadOnlyFilesystem => {
+            DepotError::Permission(format!("{told} (under systemd, add the directory to ReadWritePaths)"))
+        }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DepotError::Full(told),
         io::ErrorKind::HostUnreachable | io::ErrorKind::TimedOut => DepotError::Unreachable(told),
         _ => DepotError::Failed(told),

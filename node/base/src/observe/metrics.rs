@@ -136,6 +136,10 @@ metrics_table! {
         "1 from a restore until `holdfast backup resume`: jobs, routes, notifications and the actions of rules are paused.";
     BACKUP_SPOOL_BYTES Gauge "holdfast_backup_spool_bytes" [] "bytes"
         "Bytes that wait in files because the depot takes none.";
+    BACKUP_DRILL_FAILED Gauge "holdfast_backup_drill_failed" [] "1"
+        "1 if the last restore drill failed.";
+    BACKUP_DRILL_OVERDUE Gauge "holdfast_backup_drill_overdue" [] "1"
+        "1 if no restore drill has passed within a day after one was due.";
     ARTIFACTS_BYTES Counter "holdfast_artifacts_bytes_total" ["way"] "bytes"
         "Bytes of firmware images that this node sent to devices (http, mqtt) or fetched from other nodes (peer).";
     ARTIFACTS_DOWNLOADS Gauge "holdfast_artifacts_downloads" [] "devices"

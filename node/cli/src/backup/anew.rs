@@ -10,20 +10,22 @@ use actors::id::NodeId;
 use actors::time::Timestamp;
 use actors::wire::cluster::FILE;
 use cluster::backup::{Founding, NewNode};
-use cluster::storage::identity::UNFINISHED;
+use cluster::storage::identity::{is_of_the_volume, Identity, UNFINISHED};
 use node_backup::restore::{Order, Restored};
 use node_backup::roots::{self, KeyFile};
-use node_base::config;
+use node_base::config::NodeConfig;
 use node_base::keys::Keyring;
 
 use super::depot::failed;
 use crate::check::bad_config;
-use crate::cluster::{Directory, Plan};
+use crate::cluster::{Directory, DirectoryLock, Plan};
+use crate::environment;
 use crate::failure::{Exit, Failure};
 
 /// A directory that is being filled. Until it is finished nothing starts in it.
 pub struct Anew {
     dir: PathBuf,
+    _lock: DirectoryLock,
 }
 
 impl Anew {
@@ -31,28 +33,18 @@ impl Anew {
     /// There is something in the directory that is no unfinished restore.
     pub fn begin(dir: &Path) -> Result<Self, Failure> {
         let disk = |error: io::Error| Failure::disk(format!("cannot write into {}", dir.display()), &error);
-        let unfinished = dir.join(UNFINISHED);
-        // Whatever became of it: a cluster is never taken away.
-        if unfinished.exists() && !dir.join(FILE).exists() {
-            for entry in fs::read_dir(dir).map_err(disk)? {
-                let path = entry.map_err(disk)?.path();
-                let is_ours = path.file_name().is_some_and(|name| name != "lost+found");
-                let removed = match path.is_dir() {
-                    _ if !is_ours => Ok(()),
-                    true => fs::remove_dir_all(&path),
-                    false => fs::remove_file(&path),
-                };
-                removed.map_err(disk)?;
-            }
+        // Before the lock, so that its file is not created in a directory that is refused.
+        leftovers(dir)?;
+        fs::create_dir_all(dir).map_err(disk)?;
+        let lock = Directory::lock(dir)?;
+        for path in leftovers(dir)? {
+            remove(&path).map_err(disk)?;
         }
-        if Directory::find(dir)?.is_some() {
-            let what = format!("there is a cluster in {} already", dir.display());
-            return Err(Failure::new(Exit::BadInput, what)
-                .because("a restore makes a new cluster, and never writes over one")
-                .advise("name a new directory with --dir"));
-        }
-        fs::create_dir_all(&unfinished).map_err(disk)?;
-        Ok(Self { dir: dir.to_owned() })
+        clear_marker(dir).map_err(disk)?;
+        Ok(Self {
+            dir: dir.to_owned(),
+            _lock: lock,
+        })
     }
 
     /// Where the state may be restored to.
@@ -84,7 +76,7 @@ impl Anew {
         directory.write_node_files()?;
         let mut new = Vec::new();
         for node in &directory.file.nodes {
-            let config = config::load(&node.config).map_err(bad_config)?;
+            let config = environment::load_generated(&node.config).map_err(bad_config)?;
             let id: NodeId = node.id;
             let member = config.cluster.members.iter().find(|member| member.id == id).cloned();
             let member = member.ok_or_else(|| Failure::new(Exit::BadInput, "a node is not among the members"))?;
@@ -107,6 +99,68 @@ impl Anew {
         fs::remove_dir_all(self.dir.join(UNFINISHED)).map_err(disk)?;
         Ok(directory)
     }
+}
+
+/// What an interrupted restore has written into `dir`, without its marker.
+///
+/// # Errors
+/// The directory holds anything else (65).
+fn leftovers(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let refuse = |what: String| {
+        Failure::new(Exit::BadInput, what)
+            .because("a restore creates a new cluster, and never overwrites data")
+            .advise("name a new directory with --dir")
+    };
+    if !dir.join(UNFINISHED).exists() || dir.join(FILE).exists() {
+        return match Directory::find(dir)? {
+            Some(_) => Err(refuse(format!("there is a cluster in {} already", dir.display()))),
+            None => Ok(Vec::new()),
+        };
+    }
+    let disk = |error: io::Error| Failure::disk(format!("cannot read {}", dir.display()), &error);
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).map_err(disk)? {
+        let entry = entry.map_err(disk)?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_of_the_volume(&entry.file_name()) || name == "cluster.lock" {
+            continue;
+        }
+        let is_unused_node = || {
+            let identity = Identity::read(&entry.path().join("data"));
+            name.starts_with("node-") && identity.is_ok_and(|found| found.is_none_or(|found| found.starts == 0))
+        };
+        if !["ca", "secret", "token", "root_key"].contains(&name.trim_end_matches(".new")) && !is_unused_node() {
+            return Err(refuse(format!(
+                "{} is not part of an interrupted restore",
+                entry.path().display()
+            )));
+        }
+        found.push(entry.path());
+    }
+    Ok(found)
+}
+
+/// Creates the marker, or empties it. It never disappears, so nothing starts in `dir` if this process is killed.
+pub fn clear_marker(dir: &Path) -> io::Result<()> {
+    let marker = dir.join(UNFINISHED);
+    fs::create_dir_all(&marker)?;
+    fs::read_dir(marker)?.try_for_each(|entry| remove(&entry?.path()))?;
+    fs::File::open(dir)?.sync_all()
+}
+
+/// Removes a file or a directory, if it exists.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The root key file of the node's configuration, unless the command line names another one.
+pub fn root_key_file<'a>(named: Option<&'a Path>, node: Option<&'a NodeConfig>) -> Option<&'a Path> {
+    named.or_else(|| node?.security.root_key_file.as_deref())
 }
 
 /// The content of a file with all these root keys: the one that is named, or the one that a node of the former cluster
@@ -153,4 +207,37 @@ fn missing(roots: &BTreeSet<RootId>, why: &str) -> Failure {
             "give it with --root-key-file FILE; or restore with --without-root-key, and give every device with a key a \
              new one",
         )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn marked(entries: &[&str]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().expect("a directory");
+        for name in [UNFINISHED].iter().chain(entries) {
+            fs::create_dir_all(dir.path().join(name)).expect("created");
+        }
+        dir
+    }
+
+    #[test]
+    fn a_marker_does_not_permit_deleting_other_files() {
+        let dir = marked(&["ca", "log", "state"]);
+        let refused = Anew::begin(dir.path())
+            .map(|_| ())
+            .expect_err("a node's data directory");
+        assert_eq!(refused.exit, Exit::BadInput);
+        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 4);
+    }
+
+    #[test]
+    fn an_interrupted_restore_is_replaced_and_a_running_one_is_not() {
+        let dir = marked(&["ca", "node-1/data/state", ".restoring/state"]);
+        let running = Anew::begin(dir.path()).expect("it starts again");
+        assert!(!dir.path().join("node-1").exists() && !running.work().join("state").exists());
+        fs::create_dir(running.work().join("state")).expect("created");
+        assert!(Anew::begin(dir.path()).is_err());
+        assert!(running.work().join("state").exists());
+    }
 }

@@ -12,7 +12,7 @@ use node_base::keys::Keyring;
 use crate::check::bad_config;
 use crate::cluster::Directory;
 use crate::failure::{Exit, Failure};
-use crate::typed;
+use crate::{environment, systemd, typed};
 
 /// How a depot is reached. Keys of a store are in the environment: `HOLDFAST_BACKUP_ACCESS_KEY_ID` and
 /// `HOLDFAST_BACKUP_SECRET_ACCESS_KEY`, or `AWS_…`.
@@ -37,6 +37,8 @@ pub struct Opened {
     pub depot: Depot,
     /// The root keys of the configuration, if there is one.
     pub keyring: Option<Arc<Keyring>>,
+    /// The configuration, if there is one.
+    pub node: Option<config::NodeConfig>,
 }
 
 impl Access {
@@ -49,7 +51,7 @@ impl Access {
         let of_config = configured.as_ref().and_then(configured::depot);
         let settings = match (place, of_config) {
             (Some(place), of_config) => self.typed(place, of_config)?,
-            (None, Some(settings)) => settings,
+            (None, Some(settings)) => self.overridden(settings)?,
             (None, None) => {
                 let why = match &configured {
                     Some(config) => format!("{} has no backup.depot", config.file.display()),
@@ -60,9 +62,11 @@ impl Access {
                     .advise("write --depot DIRECTORY or --depot s3://BUCKET/PREFIX, or --config FILE"));
             }
         };
+        self.refuse_store_options(&settings)?;
         Ok(Opened {
             depot: Depot::open(&settings).map_err(failed)?,
-            keyring: configured.and_then(|config| config.security.keyring),
+            keyring: configured.as_ref().and_then(|config| config.security.keyring.clone()),
+            node: configured,
         })
     }
 
@@ -71,10 +75,37 @@ impl Access {
             let directory = Directory::open(dir?).ok()?;
             directory.file.nodes.first().map(|node| node.config.clone())
         };
-        let Some(file) = self.config.clone().or_else(of_cluster) else {
-            return Ok(None);
+        let loaded = match &self.config {
+            Some(file) => Some(systemd::load_config(file)),
+            None => of_cluster().map(|file| environment::load_local(&file, &[])),
         };
-        config::load(&file).map(Some).map_err(bad_config)
+        loaded.transpose().map_err(bad_config)
+    }
+
+    /// Options on the command line take precedence over the configuration.
+    fn overridden(&self, mut settings: DepotSettings) -> Result<DepotSettings, Failure> {
+        let s3 = &mut settings.s3;
+        if let Some(address) = &self.endpoint {
+            let url =
+                endpoint(address).map_err(|why| Failure::new(Exit::Usage, "--endpoint is invalid").because(why))?;
+            s3.endpoint = Some(url.to_string());
+        }
+        s3.region = self.region.clone().or(s3.region.take());
+        s3.ca_file = self.store_ca.clone().or(s3.ca_file.take());
+        Ok(settings)
+    }
+
+    /// They would have no effect on a directory.
+    fn refuse_store_options(&self, settings: &DepotSettings) -> Result<(), Failure> {
+        let is_given = self.endpoint.is_some() || self.region.is_some() || self.store_ca.is_some();
+        if !is_given || settings.place.starts_with("s3://") {
+            return Ok(());
+        }
+        Err(
+            Failure::new(Exit::Usage, "--endpoint, --region and --store-ca apply to a bucket")
+                .because(format!("{} is a directory", settings.place))
+                .advise("leave them out, or write --from s3://BUCKET/PREFIX"),
+        )
     }
 
     /// The keys are those of the configuration, if there is one, or else the environment's.

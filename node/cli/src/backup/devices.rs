@@ -20,6 +20,7 @@ use serde_json::json;
 use super::anew::root_key;
 use super::device_writer::{self, Outcome};
 use super::moment::{unrestored, Moment};
+use super::scratch::ScratchDir;
 use crate::api::Client;
 use crate::device::{client, Target};
 use crate::failure::{Exit, Failure};
@@ -77,8 +78,9 @@ pub async fn run(
     let tenant = tenant(&cluster, target.tenant.as_deref()).await?;
     // An unreachable cluster or a wrong token is one error, not one for each device.
     cluster.get("/api/v1/devices?limit=1").await?;
-    let (order, keyring) = moment.order(target, (1, false)).await?;
-    let work = tempfile::tempdir().map_err(|error| Failure::disk("there is no room for a shard", &error))?;
+    let (order, node) = moment.resolve(target, (1, false)).await?;
+    let work = ScratchDir::create(None, node.as_ref())?;
+    let keyring = node.and_then(|config| config.security.keyring);
     let reader = order.shard_reader(work.path()).await.map_err(unrestored)?;
     let mut by_shard: BTreeMap<ShardId, Vec<DeviceId>> = BTreeMap::new();
     if filter.is_some() {

@@ -1,8 +1,6 @@
 //! `holdfast backup drill`: restores on trial into a scratch cluster on this machine, and leaves nothing but a report.
 
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Instant;
 
 use clap::Args;
@@ -12,11 +10,12 @@ use node_base::signals::stop_requested;
 use node_base::{clock, stamp};
 use serde_json::json;
 
-use super::anew::{root_key, Anew};
-use super::depot::failed;
+use super::anew::{root_key, root_key_file, Anew};
 use super::mib;
 use super::moment::{watched, Moment};
-use crate::cluster::Directory;
+use super::ownership::FileOwner;
+use super::scratch::{ScratchDir, ScratchNode};
+use crate::api::Client;
 use crate::device::Target;
 use crate::failure::{Exit, Failure};
 use crate::local::free_base_port;
@@ -45,55 +44,58 @@ pub struct DrillArgs {
 }
 
 pub async fn run(args: DrillArgs, output: Output) -> Result<(), Failure> {
-    let (order, _) = args.moment.order(&args.target, (1, true)).await?;
-    let scratch = scratch(args.scratch.or_else(|| args.moment.beside_the_data()).as_deref())?;
+    let (order, node) = args.moment.resolve(&args.target, (1, true)).await?;
     let mut report = DrillReport {
         at: clock::now(),
         ..DrillReport::default()
     };
     let mut progress = Progress::new();
-    let key = args.root_key_file.as_deref();
-    let dir = scratch.path().join("cluster");
-    let tried = tokio::select! {
-        biased;
-        () = stop_requested() => return interrupted(&dir).await,
-        tried = try_out(&order, (&dir, key), &mut report, &mut progress) => tried,
+    let key = root_key_file(args.root_key_file.as_deref(), node.as_ref());
+    let tried = match ScratchDir::create(args.scratch.as_deref(), node.as_ref()) {
+        Ok(scratch) => {
+            let dir = scratch.path().join("cluster");
+            tokio::select! {
+                biased;
+                () = stop_requested() => {
+                    return Err(Failure::new(Exit::Unavailable, "the drill was interrupted").advise("run it again"));
+                }
+                tried = try_out(&order, (&dir, key), &mut report, &mut progress) => tried,
+            }
+        }
+        Err(failure) => Err(failure),
     };
     drop(progress);
-    let compared = match tried {
-        Ok(compared) => compared,
-        Err(failure) => {
-            report.problems.push(format!("{}: {}", failure.what, failure.why));
-            Vec::new()
-        }
-    };
+    let compared = tried.unwrap_or_else(|failure| {
+        report.problems.push(format!("{}: {}", failure.what, failure.why));
+        Vec::new()
+    });
     report.passed = report.problems.is_empty();
-    drills::write(&order.depot, &order.history, &report)
-        .await
-        .map_err(failed)?;
-    tell(&report, &compared, output);
+    let recorded = record(&order, &report).await;
+    tell(&report, &compared, (&order.history.folder, recorded), output);
     match report.passed {
         true => Ok(()),
         false => Err(Failure::new(Exit::Violation, "the backup did not pass").because(report.problems.join("; "))),
     }
 }
 
-/// The scratch cluster may run already; its directory goes with the command.
-async fn interrupted(dir: &Path) -> Result<(), Failure> {
-    if matches!(Directory::find(dir), Ok(Some(_))) {
-        holdfast(&["cluster", "down"], dir).await?;
+/// Stores the report in the backup, and returns whether that succeeded. The verdict stands either way.
+async fn record(order: &Order, report: &DrillReport) -> bool {
+    if let Err(error) = drills::write(&order.depot, &order.history, report).await {
+        output::warn(&format!(
+            "warning: failed to record the result, so `cluster status` does not show it: {error}"
+        ));
+        return false;
     }
-    Err(Failure::new(Exit::Unavailable, "the drill was interrupted").advise("run it again: nothing of it is left"))
-}
-
-fn scratch(dir: Option<&Path>) -> Result<tempfile::TempDir, Failure> {
-    let mut builder = tempfile::Builder::new();
-    let builder = builder.prefix("holdfast-drill-");
-    let made = match dir {
-        Some(dir) => fs::create_dir_all(dir).and_then(|()| builder.tempdir_in(dir)),
-        None => builder.tempdir(),
-    };
-    made.map_err(|error| Failure::disk("there is no room for the drill", &error))
+    // The node must still be able to read and add reports in a directory after root has run a drill.
+    let reports = Path::new(order.depot.place()).join(order.history.drills());
+    let owner = FileOwner::of(&reports).filter(|_| reports.is_absolute());
+    if let Some(Err(error)) = owner.map(|owner| owner.assign_all(&reports)) {
+        output::warn(&format!(
+            "warning: failed to give {} to the node's user: {error}",
+            reports.display()
+        ));
+    }
+    true
 }
 
 async fn try_out(
@@ -128,46 +130,19 @@ async fn try_out(
         .await
         .map_err(|error| Failure::new(Exit::Unavailable, "the drill").because(error))??;
     progress.say("starting the scratch cluster");
-    let started = holdfast(&["cluster", "up", "--detach"], dir).await;
+    let client = crate::cluster::client(&directory, &directory.file.nodes, None)?;
+    let mut node = ScratchNode::spawn(&directory.file.nodes[0])?;
+    let started = node.wait_ready(&client, directory.file.shards).await;
     if started.is_ok() {
         report.seconds_to_answer = began.elapsed().as_secs_f64();
         progress.say("looking receipts up");
-        look_up(&directory, &receipts, report).await;
+        look_up(&client, &receipts, report).await;
     }
-    let stopped = holdfast(&["cluster", "down"], dir).await;
-    started.and(stopped).map(|()| compared)
+    node.kill().await;
+    started.map(|()| compared)
 }
 
-/// This program, on the scratch cluster.
-async fn holdfast(words: &[&str], dir: &Path) -> Result<(), Failure> {
-    let program = std::env::current_exe().map_err(|error| Failure::disk("this program is not found", &error))?;
-    let mut command = tokio::process::Command::new(program);
-    // What the environment says is meant for the living cluster.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("HOLDFAST_")) {
-        command.env_remove(name);
-    }
-    command
-        .args(words)
-        .arg("--dir")
-        .arg(dir)
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    let ended = command.output().await;
-    let ended = ended.map_err(|error| Failure::disk("this program does not start", &error))?;
-    match ended.status.success() {
-        true => Ok(()),
-        false => {
-            let why = String::from_utf8_lossy(&ended.stderr).trim().to_owned();
-            Err(Failure::new(Exit::Unavailable, format!("`holdfast {}` failed", words.join(" "))).because(why))
-        }
-    }
-}
-
-async fn look_up(directory: &Directory, receipts: &[Acknowledged], report: &mut DrillReport) {
-    let client = match crate::cluster::client(directory, &directory.file.nodes, None) {
-        Ok(client) => client,
-        Err(failure) => return report.problems.push(failure.what),
-    };
+async fn look_up(client: &Client, receipts: &[Acknowledged], report: &mut DrillReport) {
     for Acknowledged { device, receipt } in receipts.iter().take(RECEIPTS_MAX) {
         let answer = client.get(&format!("/api/v1/receipts/{receipt}")).await;
         report.receipts += 1;
@@ -181,17 +156,17 @@ async fn look_up(directory: &Directory, receipts: &[Acknowledged], report: &mut 
     }
 }
 
-fn tell(report: &DrillReport, compared: &[Compared], output: Output) {
+fn tell(report: &DrillReport, compared: &[Compared], (name, recorded): (&str, bool), output: Output) {
     let replayed = compared.iter().filter(|compared| compared.replayed).count();
     let moment = report.moment.map(stamp::text);
     match output {
         Output::Json => output::json(&json!({
             "at": stamp::text(report.at), "restored_to": moment, "passed": report.passed, "problems": report.problems,
             "seconds_to_answer": report.seconds_to_answer, "rows_bytes": report.bytes, "receipts": report.receipts,
-            "digests": compared,
+            "digests": compared, "name": name, "recorded": recorded,
         })),
         Output::Table if report.passed => output::line(&format!(
-            "passed: {} of rows as of {}, first answer after {:.0} s\n\
+            "passed: {} of rows of backup {name} as of {}, first answer after {:.0} s\n\
              \x20 {} shards have the digest that they had, {replayed} of them after a replay of their log\n\
              \x20 {} receipts are known",
             mib(report.bytes),

@@ -6,11 +6,16 @@ mod depot;
 mod device_writer;
 mod devices;
 mod drill;
+mod generation;
 mod list;
 mod moment;
+mod ownership;
 mod pause;
+mod point_in_time;
 mod remote;
 mod restore;
+mod scratch;
+mod selection;
 mod this_node;
 mod verify;
 
@@ -38,7 +43,7 @@ pub enum BackupCommand {
     Verify(verify::VerifyArgs),
     /// Make a new cluster of a backup, or restore devices into the running one
     #[command(
-        after_help = "Examples:\n  holdfast backup restore --from /mnt/backup --nodes 3 --dir /srv/fleet\n  holdfast backup restore --from /mnt/backup --to 2026-12-23T11:55:00Z --dir /srv/fleet\n  holdfast backup restore --device lamp-1 --to 2026-12-23T11:55:00Z --dir /tmp/hf"
+        after_help = "Examples:\n  holdfast backup restore --from /mnt/backup --nodes 3 --dir /srv/fleet\n  holdfast backup restore --from /mnt/backup --to 2026-12-23T11:55:00Z --dir /srv/fleet\n  holdfast backup restore --config /etc/holdfast/node.toml --this-node --to 2026-12-23T11:55:00Z\n  holdfast backup restore --device lamp-1 --to 2026-12-23T11:55:00Z --dir /tmp/hf"
     )]
     Restore(restore::RestoreArgs),
     /// Resume jobs, routes, notifications and the actions of rules after a restore

@@ -1,20 +1,20 @@
 //! What a restore is asked for: a depot, one of its histories, a time; and how it tells of its progress.
 
 use std::future::Future;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actors::time::Timestamp;
 use clap::Args;
-use node_backup::library::histories;
 use node_backup::restore::{Order, Progress as Read, RestoreError};
-use node_backup::History;
+use node_base::clock;
+use node_base::config::NodeConfig;
 use node_base::keys::Keyring;
-use node_base::{config, stamp};
 
 use super::depot::{failed, Access};
 use super::mib;
+use super::point_in_time::PointInTime;
+use super::selection::Selection;
 use crate::device::Target;
 use crate::failure::{Exit, Failure};
 use crate::output::Progress;
@@ -27,8 +27,8 @@ pub struct Moment {
     /// Directory or s3://BUCKET/PREFIX with the backup [default: that of the configuration]
     #[arg(long, value_name = "DEPOT", visible_alias = "depot")]
     from: Option<String>,
-    /// The moment to return to, such as 2026-12-23T11:55:00Z [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = to)]
+    /// The moment to return to, such as 2026-12-23T11:55:00Z, "2026-12-23 12:55 +0100", 11:55Z or -10m [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = to, allow_hyphen_values = true)]
     to: Vec<To>,
     /// The backup's name in `backup list`, where the depot has several
     #[arg(long, value_name = "NAME", value_parser = typed::word)]
@@ -40,16 +40,16 @@ pub struct Moment {
 /// The other commands take the depot by this name.
 #[derive(Clone, Debug)]
 enum To {
-    Time(Timestamp),
+    Time(PointInTime),
     Depot(String),
 }
 
 fn to(text: &str) -> Result<To, String> {
     let text = text.trim();
-    match stamp::parse(text) {
+    match PointInTime::parse(text, clock::now()) {
         Some(time) => Ok(To::Time(time)),
         None if text.contains("://") || text.starts_with(['/', '.']) => Ok(To::Depot(text.to_owned())),
-        None => Err("is no time with its zone; write one like 2026-12-23T11:55:00Z".to_owned()),
+        None => Err("is no time with its zone; write one like 2026-12-23T11:55:00Z, 11:55Z or -10m".to_owned()),
     }
 }
 
@@ -63,11 +63,24 @@ impl Moment {
         target: &Target,
         (nodes, check): (u16, bool),
     ) -> Result<(Order, Option<Arc<Keyring>>), Failure> {
+        let (order, node) = self.resolve(target, (nodes, check)).await?;
+        Ok((order, node.and_then(|config| config.security.keyring)))
+    }
+
+    /// As [`Self::order`], with the whole configuration if there is one.
+    ///
+    /// # Errors
+    /// As [`Self::order`].
+    pub async fn resolve(
+        &self,
+        target: &Target,
+        (nodes, check): (u16, bool),
+    ) -> Result<(Order, Option<NodeConfig>), Failure> {
         let mut depot = self.from.as_deref();
         let mut moment = None;
         for to in &self.to {
             let again = match to {
-                To::Time(time) => moment.replace(*time).is_some(),
+                To::Time(time) => moment.replace(time.at).is_some(),
                 To::Depot(place) => depot.replace(place).is_some(),
             };
             if again {
@@ -76,7 +89,14 @@ impl Moment {
             }
         }
         let opened = self.access.open(depot, Some(&target.dir))?;
-        let history = self.history(histories(&opened.depot, None).await.map_err(failed)?)?;
+        let selection = Selection {
+            name: self.name.as_deref(),
+            to: moment,
+            node: opened.node.as_ref(),
+            is_configured: depot.is_none(),
+            is_drill: check,
+        };
+        let history = selection.select(&opened.depot).await?;
         let (cluster_id, _) = history.folder.rsplit_once('-').unwrap_or_default();
         let order = Order {
             cluster_id: cluster_id.to_owned(),
@@ -86,32 +106,18 @@ impl Moment {
             check,
             nodes,
         };
-        Ok((order, opened.keyring))
+        Ok((order, opened.node))
     }
 
     pub fn config(&self) -> Option<&Path> {
         self.access.config.as_deref()
     }
 
-    /// Where the node of the configuration keeps its data there is room for a copy.
-    pub fn beside_the_data(&self) -> Option<PathBuf> {
-        let config = config::load(self.access.config.as_ref()?).ok()?;
-        Some(config.node.data_dir.join("drill"))
-    }
-
-    fn history(&self, mut found: Vec<History>) -> Result<History, Failure> {
-        if let Some(name) = &self.name {
-            found.retain(|history| history.folder == *name);
-        }
-        let names = found.iter().map(|history| history.folder.clone()).collect::<Vec<_>>();
-        match <[History; 1]>::try_from(found) {
-            Ok([only]) => Ok(only),
-            Err(none) if none.is_empty() => Err(Failure::new(Exit::BadInput, "there is no backup in this depot")
-                .advise("see `holdfast backup list`, or name another depot with --from")),
-            Err(_) => Err(Failure::new(Exit::Usage, "the depot has several backups")
-                .because(names.join(", "))
-                .advise("say which one with --name; `holdfast backup list` shows their times")),
-        }
+    /// Whether `--to` is a distance from now.
+    pub fn is_relative(&self) -> bool {
+        self.to
+            .iter()
+            .any(|to| matches!(to, To::Time(time) if time.is_relative))
     }
 }
 

@@ -12,7 +12,8 @@ use node_backup::restore::Restored;
 use node_base::{clock, stamp};
 use serde_json::json;
 
-use super::anew::{root_key, Anew};
+use super::anew::{root_key, root_key_file, Anew};
+use super::generation::Generation;
 use super::moment::{unrestored, watched, Moment};
 use super::this_node::{self, ThisNode};
 use super::{devices, mib, pause};
@@ -21,6 +22,11 @@ use crate::device::Target;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Output, Progress};
 use crate::typed;
+
+const DEVELOPMENT_DEFAULTS: &str = "warning: this local cluster has development defaults, not the former \
+    configuration: security.mode = \"development\", devices register themselves, no backup is made, and the default \
+    retention deletes older telemetry. Edit node-*/node.toml before the first start, or restore production nodes with \
+    --this-node (docs/backup.md)";
 
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
@@ -63,8 +69,8 @@ pub async fn run(args: RestoreArgs, output: Output) -> Result<(), Failure> {
     }
     let began = Instant::now();
     let dir = &args.target.dir;
-    let (order, _) = args.moment.order(&args.target, (args.nodes, false)).await?;
-    let file = args.root_key_file.as_deref();
+    let (order, node) = args.moment.resolve(&args.target, (args.nodes, false)).await?;
+    let file = root_key_file(args.root_key_file.as_deref(), node.as_ref());
     if !args.without_root_key {
         // Before anything is read for nothing.
         root_key(&order.root().await.map_err(unrestored)?, file, &order).await?;
@@ -90,6 +96,7 @@ pub async fn run(args: RestoreArgs, output: Output) -> Result<(), Failure> {
             directory.path.display()
         ),
     );
+    output::warn(DEVELOPMENT_DEFAULTS);
     Ok(())
 }
 
@@ -110,16 +117,26 @@ async fn this_one(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
         }
     };
     has(&order.root().await.map_err(unrestored)?)?;
-    let node = ThisNode::begin(config, &order).await?;
+    let node = ThisNode::begin(config, &order, args.moment.is_relative())?;
     let mut progress = Progress::new();
     let read = Arc::default();
     let restored = watched(order.restore(&node.work(), &read), &read, &mut progress).await?;
     let keeps_root = has(&restored.roots)?;
+    let generation = Generation::of(node.config(), &order, &restored.groups).await?;
+    let next = match generation.joins {
+        true => "start the node: it joins the nodes that are running",
+        false => "start the node; the cluster serves once a majority is restored and running",
+    };
     progress.say("writing the node's data");
     let done = Done::of(&restored, began);
-    let dir = blocking(move || node.finish(restored, (keeps_root, clock::now()))).await?;
+    let dir = blocking(move || node.finish(restored, generation, (keeps_root, clock::now()))).await?;
     drop(progress);
-    done.tell(output, &dir, "start the node once all machines are restored");
+    let next = format!(
+        "restored backup {} into {}\n{next}",
+        order.history.folder,
+        dir.display()
+    );
+    done.tell(output, &dir, &next);
     Ok(())
 }
 

@@ -5,32 +5,42 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use actors::time::Timestamp;
 use cluster::backup::{Founding, NewNode};
-use cluster::storage::identity::UNFINISHED;
-use node_backup::library::histories;
+use cluster::storage::identity::{is_of_the_volume, UNFINISHED};
+use cluster::storage::restore_marker::RestoreMarker;
+use node_backup::current_name;
 use node_backup::restore::{Order, Restored};
 use node_base::config::NodeConfig;
+use node_base::lock::{self, DataLock, LockError};
 
-use super::depot::failed;
+use super::anew::{clear_marker, remove};
+use super::generation::Generation;
+use super::ownership::FileOwner;
 use crate::failure::{Exit, Failure};
 
-/// What a restore writes, and takes away again when it begins anew.
-const OWN: [&str; 4] = ["identity", "log", "state", UNFINISHED];
+/// What a restore writes. It deletes them when it repeats an interrupted run.
+const RESTORED: [&str; 3] = ["identity", "log", "state"];
+const LOCKS: [&str; 2] = [lock::NAME, "lock"];
 
 pub struct ThisNode {
     config: NodeConfig,
-    /// The backups that there are of clusters with this name: whoever restores anew, after one ran, gets another.
-    salt: String,
+    /// The node's user, if root runs the restore.
+    owner: Option<FileOwner>,
+    /// Keeps the node and other restores out of the directory.
+    _lock: DataLock,
 }
 
 impl ThisNode {
+    /// Locks and marks the data directory. `is_relative`: the time was given as a distance from now.
+    ///
     /// # Errors
-    /// The node has data already, or its configuration names no founders.
-    pub async fn begin(config: NodeConfig, order: &Order) -> Result<Self, Failure> {
-        let dir = &config.node.data_dir;
+    /// The directory is in use or holds data, or the configuration names no founders.
+    pub fn begin(config: NodeConfig, order: &Order, is_relative: bool) -> Result<Self, Failure> {
+        let dir = config.node.data_dir.clone();
         let disk = |error: io::Error| Failure::disk(format!("cannot write into {}", dir.display()), &error);
         if config.cluster.members.is_empty() {
             return Err(
@@ -39,37 +49,37 @@ impl ThisNode {
                     .advise("restore the nodes that are listed there; then start this one with an empty directory"),
             );
         }
-        if config.cluster.members.len() > 1 && order.to.is_none() {
-            return Err(Failure::new(Exit::Usage, "the moment is missing")
+        if config.cluster.members.len() > 1 && (order.to.is_none() || is_relative) {
+            return Err(Failure::new(Exit::Usage, "the moment is missing, or relative")
                 .because("all machines have to return to the same one")
-                .advise("write the same --to TIME everywhere; `holdfast backup list` shows which there are"));
+                .advise("write the same absolute --to TIME everywhere; `holdfast backup list` shows which there are"));
         }
-        if dir.join(UNFINISHED).exists() {
-            for path in OWN.iter().map(|name| dir.join(name)).filter(|path| path.exists()) {
-                let removed = if path.is_dir() {
-                    fs::remove_dir_all(&path)
-                } else {
-                    fs::remove_file(&path)
-                };
-                removed.map_err(disk)?;
-            }
-        }
-        if let Some(found) = OWN.iter().map(|name| dir.join(name)).find(|path| path.exists()) {
-            return Err(
-                Failure::new(Exit::BadInput, format!("{} holds data already", dir.display()))
-                    .because(format!("there is {}", found.display()))
-                    .advise("a restore never writes over data: move it away first"),
-            );
-        }
-        fs::create_dir_all(dir.join(UNFINISHED)).map_err(disk)?;
-        let former = histories(&order.depot, Some(&config.cluster.id))
-            .await
-            .map_err(failed)?;
-        let former: Vec<String> = former.into_iter().map(|history| history.folder).collect();
-        Ok(Self {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&dir)
+            .map_err(disk)?;
+        let lock = lock::take(&dir).map_err(|error| match error {
+            LockError::Held { pid } => in_use(&dir, pid),
+            LockError::Disk(error) => disk(error),
+        })?;
+        // Again: a node may have run since the first check.
+        refuse_data(&dir)?;
+        let node = Self {
+            owner: FileOwner::of(&dir),
             config,
-            salt: former.join(" "),
-        })
+            _lock: lock,
+        };
+        clear_marker(&dir).map_err(disk)?;
+        for name in RESTORED.iter().chain(&[current_name::FILE]) {
+            remove(&dir.join(name)).map_err(disk)?;
+        }
+        node.assign_files().map_err(disk)?;
+        Ok(node)
+    }
+
+    pub fn config(&self) -> &NodeConfig {
+        &self.config
     }
 
     pub fn work(&self) -> PathBuf {
@@ -78,7 +88,12 @@ impl ThisNode {
 
     /// # Errors
     /// The disk refuses, or the configuration does not fit the backup.
-    pub fn finish(self, restored: Restored, (keeps_root, now): (bool, Timestamp)) -> Result<PathBuf, Failure> {
+    pub fn finish(
+        self,
+        restored: Restored,
+        generation: Generation,
+        (keeps_root, now): (bool, Timestamp),
+    ) -> Result<PathBuf, Failure> {
         let (section, dir) = (&self.config.cluster, self.config.node.data_dir.clone());
         if section.shards != restored.shard_count {
             let what = format!("the backup has {} shards", restored.shard_count);
@@ -96,22 +111,81 @@ impl ThisNode {
             shards: section.shards,
             nodes: nodes.collect(),
             now,
-            salt: self.salt,
+            salt: generation.salt,
             keeps_root,
         };
         let disk = |error: io::Error| Failure::disk("the node's data cannot be written".to_owned(), &error);
         founding.found(restored.restoration, &restored.groups).map_err(disk)?;
+        self.assign_files().map_err(disk)?;
         Ok(dir)
+    }
+
+    fn assign_files(&self) -> io::Result<()> {
+        let Some(owner) = self.owner else { return Ok(()) };
+        let dir = self.config.node.data_dir.canonicalize()?;
+        for name in RESTORED.iter().chain(&LOCKS).chain(&[UNFINISHED]) {
+            owner.assign_all(&dir.join(name))?;
+        }
+        owner.assign(&dir)
     }
 }
 
-/// The configuration that `--config` names.
+impl Drop for ThisNode {
+    fn drop(&mut self) {
+        // After a failure, so that the node's user can repeat the restore. The failure itself is reported.
+        let _ = self.assign_files();
+    }
+}
+
+/// Changes nothing.
 ///
 /// # Errors
-/// There is none, or it is refused.
+/// The directory holds anything but the files of an interrupted restore (65).
+fn refuse_data(dir: &Path) -> Result<(), Failure> {
+    let disk = |error: io::Error| Failure::disk(format!("cannot read {}", dir.display()), &error);
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(disk)?,
+    };
+    let is_interrupted = RestoreMarker::read(dir) == RestoreMarker::Unfinished;
+    for entry in entries {
+        let entry = entry.map_err(disk)?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_harmless = is_of_the_volume(&entry.file_name())
+            || LOCKS.contains(&name.as_str())
+            || [".tmp", ".toml", ".log"].iter().any(|suffix| name.ends_with(suffix));
+        let is_leftover = is_interrupted && RESTORED.contains(&name.as_str());
+        if !is_harmless && !is_leftover {
+            return Err(
+                Failure::new(Exit::BadInput, format!("{} holds data already", dir.display()))
+                    .because(format!("there is {}", entry.path().display()))
+                    .advise("a restore never overwrites data: start the node with it, or move all of it away first"),
+            );
+        }
+    }
+    Ok(())
+}
+
+fn in_use(dir: &Path, pid: Option<u32>) -> Failure {
+    let holder = pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"));
+    Failure::new(Exit::BadInput, format!("{} is in use by {holder}", dir.display()))
+        .because("a restore never overwrites the data of a running node")
+        .advise("to replace that data, stop the node and move the directory away first")
+}
+
+/// The configuration that `--config` names, as the service reads it.
+///
+/// # Errors
+/// There is none, it is refused, or its data directory is in use or holds data.
 pub fn config(file: Option<&Path>) -> Result<NodeConfig, Failure> {
     let file = file.ok_or_else(|| {
         Failure::new(Exit::Usage, "no node is named").advise("write --config FILE, the configuration of this node")
     })?;
-    node_base::config::load(file).map_err(crate::check::bad_config)
+    let config = crate::systemd::load_config(file).map_err(crate::check::bad_config)?;
+    let dir = &config.node.data_dir;
+    if let Some(pid) = lock::holder(dir) {
+        return Err(in_use(dir, Some(pid)));
+    }
+    refuse_data(dir)?;
+    Ok(config)
 }

@@ -90,6 +90,21 @@ impl Authority {
         })
     }
 
+    /// Copies the CA into a new directory, and returns the copy.
+    ///
+    /// # Errors
+    /// The disk refuses (74).
+    pub fn copy_to(&self, dir: &Path) -> Result<Self, Failure> {
+        crate::cluster::make_directory(dir)?;
+        for (name, mode) in [(BUNDLE, 0o644), (ROOT, 0o600)] {
+            let file = self.dir.join(name);
+            let text = fs::read_to_string(&file);
+            let text = text.map_err(|error| Failure::disk(format!("cannot read {}", file.display()), &error))?;
+            write(&dir.join(name), &text, mode)?;
+        }
+        Self::open(dir)
+    }
+
     pub fn bundle(&self) -> PathBuf {
         self.dir.join(BUNDLE)
     }

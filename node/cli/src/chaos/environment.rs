@@ -230,6 +230,10 @@ pub fn own(
     who: &Who,
 ) -> Result<Environment, Failure> {
     let harness = |what: &str, why: &dyn std::fmt::Display| Failure::new(Exit::Harness, what.to_owned()).because(why);
+    // From this process, because the warden and every node that it restarts inherit the environment.
+    for name in crate::environment::ignored_by_temporary_cluster() {
+        std::env::remove_var(name);
+    }
     let root = tempfile::Builder::new().prefix("holdfast-drill-").tempdir();
     let root = root
         .map_err(|error| Failure::disk("no directory for the drill's cluster", &error))?

@@ -21,6 +21,8 @@ pub struct BackupSeen {
     pub trouble: Option<TroubleSeen>,
     pub last_passed: Option<DrillSeen>,
     pub last_drill: Option<DrillSeen>,
+    #[serde(default)]
+    pub drill_overdue: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -36,6 +38,17 @@ pub struct DrillSeen {
     pub passed: bool,
     #[serde(default)]
     pub seconds_to_answer: f64,
+    #[serde(default)]
+    pub problems: Vec<String>,
+}
+
+impl DrillSeen {
+    /// The first problem on one line, after a colon.
+    fn cause(&self) -> String {
+        let printable = |problem: &String| problem.replace(char::is_control, " ");
+        let first = self.problems.first().map(printable);
+        first.map_or_else(String::new, |problem| format!(": {problem:.200}"))
+    }
 }
 
 /// `None`: no node tells, or the token does not permit to ask.
@@ -86,8 +99,17 @@ impl BackupSeen {
         if let Some(drill) = self.last_drill.as_ref().filter(|drill| !drill.passed) {
             worries.push(Worry {
                 serious: false,
-                what: format!("the restore on trial of {} failed", drill.at),
+                what: format!("the restore drill of {} failed{}", drill.at, drill.cause()),
                 advice: "run `holdfast backup verify`, then `holdfast backup drill`".to_owned(),
+                ..Worry::default()
+            });
+        }
+        if self.drill_overdue {
+            let since = self.last_passed.as_ref().map_or("the backup began", |drill| &drill.at);
+            worries.push(Worry {
+                serious: false,
+                what: format!("the restore drill is overdue: none has passed since {since}"),
+                advice: "run `holdfast backup drill --config FILE` on a node".to_owned(),
                 ..Worry::default()
             });
         }
@@ -118,6 +140,7 @@ mod tests {
                 1,
                 "of monday failed",
             ),
+            (r#"{"depot":"/b","restorable":"x","drill_overdue":true}"#, 1, "overdue"),
         ] {
             let worries = seen(text).worries();
             assert_eq!(worries.len(), count, "{text}: {worries:?}");

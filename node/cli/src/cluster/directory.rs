@@ -79,6 +79,14 @@ impl Directory {
         let path = absolute(path)?;
         match read_file(&path)? {
             Some(file) => Ok(Self::found(path, file)),
+            None if is_production(&path) => Err(Failure::new(
+                Exit::Unavailable,
+                format!(
+                    "{} holds the files of a production cluster, not a local cluster",
+                    path.display()
+                ),
+            )
+            .advise("name one of its nodes with --url, --ca and --token (docs/production.md)")),
             None => Err(
                 Failure::new(Exit::Unavailable, format!("there is no cluster in {}", path.display()))
                     .because(format!("it holds no {FILE}"))
@@ -448,6 +456,14 @@ fn base_port(file: &ClusterFile) -> u16 {
     };
     let now = || file.nodes.first().and_then(from).unwrap_or(DEFAULT_BASE_PORT);
     file.base_port.unwrap_or_else(now)
+}
+
+/// Whether `cluster init --production` wrote this directory.
+pub(super) fn is_production(path: &Path) -> bool {
+    !path.join(FILE).exists()
+        && !path.join("secret").exists()
+        && path.join("token").is_file()
+        && path.join("ca").is_dir()
 }
 
 fn is_a_copy(former: &Option<Former>) -> bool {

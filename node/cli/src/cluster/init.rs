@@ -1,5 +1,7 @@
 //! `cluster init`: the first node of a new cluster, on disk, and what its operator must know.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use serde_json::json;
 
@@ -7,6 +9,7 @@ use super::directory::{Directory, Plan, DEFAULT_BASE_PORT};
 use super::{production, DirArg};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Output};
+use crate::typed;
 
 const SHARDS_DEFAULT: u16 = 64;
 
@@ -22,6 +25,18 @@ pub struct InitArgs {
     /// Additional DNS name of every node for clients, such as a load balancer's; may be repeated
     #[arg(long = "name", value_name = "DNS", requires = "production")]
     names: Vec<String>,
+    /// Reuse the CA in this directory, and its cluster id, so that existing clients trust the new nodes
+    #[arg(long, value_name = "DIR", visible_alias = "ca-dir", requires = "production", value_parser = typed::path())]
+    ca: Option<PathBuf>,
+    /// Reuse the root key in this file, which a restore of the former cluster needs
+    #[arg(long, value_name = "FILE", requires = "production", value_parser = typed::path())]
+    root_key_file: Option<PathBuf>,
+    /// Reuse the operator token in this file
+    #[arg(long, value_name = "FILE", requires = "production", value_parser = typed::path())]
+    token_file: Option<PathBuf>,
+    /// The nodes will be restored from a backup: they refuse to start with an empty data directory
+    #[arg(long, requires = "production")]
+    for_restore: bool,
     /// First port of the node: MQTT +0, HTTP +1, peers +2, and over TLS MQTT +4, HTTP +5 [default: 18830; with
     /// --production 1883, 8080, 7400, 8883, 8443]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..=65_526))]
@@ -43,6 +58,12 @@ pub fn init(args: &InitArgs, output: Output) -> Result<(), Failure> {
             names: &args.names,
             shards,
             base_port: args.base_port,
+            saved: production::SavedFiles {
+                ca: args.ca.as_deref(),
+                root_key: args.root_key_file.as_deref(),
+                token: args.token_file.as_deref(),
+            },
+            for_restore: args.for_restore,
         };
         return production::init(&plan, output);
     }

@@ -5,20 +5,24 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use clap::Args;
 use node_base::config::{self, Seed};
 use serde_json::json;
 use toml_edit::{value, DocumentMut, Item};
 
 use super::add::any_node;
-use super::directory::{amqps, certify, make_directory, stem, write_private, Directory, NodeEntry, INVITED};
-use super::{rebalance, rejoin, token};
+use super::directory::{
+    amqps, certify, is_production, make_directory, stem, write_private, Directory, NodeEntry, INVITED,
+};
+use super::{invite_production, rebalance, rejoin, token, DirArg};
 use crate::api::Client;
 use crate::check::bad_config;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Output};
+use crate::{environment, typed};
 
 /// How long the node may take to join.
-const TOKEN_LIFE: Duration = Duration::from_secs(3_600);
+pub(super) const TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 /// Files that are the same on every node: copied, so that nothing outside the directory is needed.
 const SHARED: [(&str, &str); 6] = [
     ("cluster", "secret_file"),
@@ -35,7 +39,33 @@ const ITS_OWN: [(&str, &str); 3] = [
     ("tls", "peer_key_file"),
 ];
 
-pub async fn invite(dir: &Path, output: Output) -> Result<(), Failure> {
+#[derive(Args, Clone, Debug)]
+pub struct InviteArgs {
+    /// Host name or IP address of the new machine, for a directory of `cluster init --production`
+    #[arg(long = "node", value_name = "HOST")]
+    host: Option<String>,
+    /// API token for such a cluster [default: the operator token in DIR]
+    #[arg(long, value_name = "TOKEN", requires = "host", value_parser = typed::token)]
+    token: Option<String>,
+    #[command(flatten)]
+    dir: DirArg,
+}
+
+pub async fn run(args: &InviteArgs, output: Output) -> Result<(), Failure> {
+    let dir = &args.dir.dir;
+    match (is_production(dir), &args.host) {
+        (true, Some(host)) => invite_production::invite(dir, host, args.token.as_deref(), output).await,
+        (true, None) => Err(Failure::new(Exit::Usage, "the new machine is not named")
+            .because(format!("{} holds the files of a production cluster", dir.display()))
+            .advise("add --node HOST (docs/grow.md)")),
+        (false, Some(_)) => Err(Failure::new(Exit::Usage, "--node needs a production cluster")
+            .because(format!("`cluster init --production` did not write {}", dir.display()))
+            .advise("name that directory with --dir, or leave --node out")),
+        (false, None) => invite(dir, output).await,
+    }
+}
+
+async fn invite(dir: &Path, output: Output) -> Result<(), Failure> {
     let directory = Directory::open(dir)?;
     let client = any_node(&directory)?;
     // First: whoever can make one knows the next id as well.
@@ -137,7 +167,7 @@ fn configure(like: &NodeEntry, node: &NodeEntry, join: &[Seed]) -> Result<(), Fa
     document["node"]["zone"] = value(&node.zone);
     document["node"]["data_dir"] = value("data");
     write_private(&node.config, document.to_string().as_bytes())?;
-    config::load(&node.config).map(|_| ()).map_err(|error| {
+    environment::load_local(&node.config, &[]).map(|_| ()).map_err(|error| {
         // Nobody is invited with it; what is wrong came from the file of `like`.
         let _ = fs::remove_file(&node.config);
         bad_config(error)

@@ -6,6 +6,7 @@ mod directory;
 mod drain;
 mod init;
 mod invite;
+mod invite_production;
 mod place;
 mod process;
 mod production;
@@ -36,7 +37,7 @@ pub use directory::{
     make_directory, ClusterFile, Directory, DirectoryLock, NodeEntry, Plan, ALLOW_DRILLS, DEFAULT_BASE_PORT,
     PORTS_PER_NODE,
 };
-pub use process::{check_ports, look, running, Running};
+pub use process::{check_ports, log_tail, look, running, Running};
 #[cfg(test)]
 pub use view::{led_shards, View};
 pub use whose::{client, vouch};
@@ -126,9 +127,9 @@ pub enum ClusterCommand {
     /// else. Nothing is started, and `cluster up` leaves the node to you. For one that this command line
     /// looks after, `cluster add` does it all.
     #[command(
-        after_help = "Example:\n  holdfast cluster invite --dir /var/lib/holdfast\n  holdfast node --config /var/lib/holdfast/invited-2/node.toml\n\nFor another machine see docs/grow.md first: a first node by `cluster init` can be reached\nfrom its own machine only."
+        after_help = "Example:\n  holdfast cluster invite --dir /var/lib/holdfast\n  holdfast node --config /var/lib/holdfast/invited-2/node.toml\n  holdfast cluster invite --dir plant-7 --node node-4.example     after `cluster init --production`\n\nFor another machine see docs/grow.md first: a first node by `cluster init` can be reached\nfrom its own machine only."
     )]
-    Invite(DownArgs),
+    Invite(invite::InviteArgs),
     /// Add nodes to a local cluster, and give them their share of the replicas
     #[command(
         after_help = "Example:\n  holdfast cluster add --nodes 2 --dir /tmp/hf\n\nIt goes on by itself when this command is interrupted; `holdfast cluster rebalance` shows how far it is.\nA cluster of one grows to three replicas with its third node."
@@ -202,7 +203,7 @@ pub async fn run(command: ClusterCommand, output: Output) -> Result<(), Failure>
         ClusterCommand::Upgrade(args) => upgrade::upgrade(args, output).await,
         ClusterCommand::Scrub(args) => scrub::scrub(args, output).await,
         ClusterCommand::Init(args) => init::init(&args, output),
-        ClusterCommand::Invite(args) => invite::invite(&args.dir.dir, output).await,
+        ClusterCommand::Invite(args) => invite::run(&args, output).await,
         ClusterCommand::Add(args) => add::add(args, output).await,
         ClusterCommand::Remove(args) => remove::remove(args, output).await,
         ClusterCommand::Repair(args) => repair::repair(args, output).await,

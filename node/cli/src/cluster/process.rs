@@ -18,6 +18,7 @@ use node_base::lock;
 
 use super::directory::{NodeEntry, ALLOW_DRILLS};
 use crate::failure::{Exit, Failure};
+use crate::{environment, output};
 
 /// How often a waiting command looks again.
 pub const POLL: Duration = Duration::from_millis(50);
@@ -122,8 +123,8 @@ fn port_taken(id: u64, what: &str, address: SocketAddr, error: &std::io::Error) 
     ))
 }
 
-/// Starts a node in a process group of its own, with this process's environment and its output
-/// appended to the node's log. `program`: another one than this. `allow_drills`: it takes fault leases.
+/// Starts a node in a process group of its own, with this process's environment (except the variables that identify
+/// another node) and its output appended to the node's log. `program`: another one than this. `allow_drills`: it takes fault leases.
 ///
 /// # Errors
 /// The program or the log cannot be opened (74).
@@ -134,7 +135,12 @@ pub fn spawn(node: &NodeEntry, program: Option<&Path>, allow_drills: bool) -> Re
         .try_clone()
         .map_err(|e| Failure::disk(format!("cannot open {}", node.log.display()), &e))?;
     let program = program.map_or_else(node_base::program::this, Path::to_owned);
-    let mut child = Command::new(&program)
+    let mut command = Command::new(&program);
+    for name in environment::ignored_by_local_node(&node.config) {
+        output::warn(&format!("{name} describes another node; node {} ignores it", node.id));
+        command.env_remove(name);
+    }
+    let mut child = command
         .arg("node")
         .arg("--config")
         .arg(&node.config)

@@ -9,13 +9,14 @@ use std::time::Duration;
 use actors::wire::text::quoted;
 use cluster::address::is_host;
 use cluster::Address;
-use node_base::config;
+use node_base::keys::Keyring;
 use node_base::tls::ca::Whom;
 use serde_json::json;
 
 use super::directory::{make_directory, random_base64, random_hex, replication, write_private};
 use crate::cert::{Authority, NODE_DAYS, ROOT_DAYS};
 use crate::check::bad_config;
+use crate::environment;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Output};
 
@@ -31,6 +32,18 @@ pub struct Plan<'a> {
     pub shards: u16,
     /// `None`: the ports that clients expect.
     pub base_port: Option<u16>,
+    pub saved: SavedFiles<'a>,
+    /// The nodes must not found an empty cluster.
+    pub for_restore: bool,
+}
+
+/// Files of a former cluster to use instead of new ones.
+#[derive(Clone, Copy, Default)]
+pub struct SavedFiles<'a> {
+    /// A directory.
+    pub ca: Option<&'a Path>,
+    pub root_key: Option<&'a Path>,
+    pub token: Option<&'a Path>,
 }
 
 #[derive(Clone, Copy)]
@@ -95,12 +108,17 @@ pub fn init(plan: &Plan<'_>, output: Output) -> Result<(), Failure> {
         output::line(&format!("  copy        {} to {}", node.dir.display(), node.host));
     }
     output::line(&format!(
-        "\x20 start it    holdfast node --config node.toml      there, in that directory\n\
+        "{restore}\x20 start it    holdfast node --config node.toml      there, in that directory\n\
          \x20 look        holdfast cluster status --url https://{} --ca {dir}/ca/ca.pem --token \"$(cat {dir}/token)\"\n\
          \x20 keep        {dir}/ca and {dir}/token: whoever has them rules the cluster; no node needs the first\n\
+         \x20 keep        node-1/root_key and node-1/node.toml too: a restore needs them, and no backup has them\n\
          \x20 step by step, also for a trial on one machine: docs/production.md",
         made.nodes[0].https,
         dir = dir.display(),
+        restore = match plan.for_restore {
+            true => "  restore it  on each machine, as docs/backup.md describes\n",
+            false => "",
+        },
     ));
     if made.nodes.len() < 3 {
         output::warn("with fewer than three nodes the failure of one stops the cluster");
@@ -109,7 +127,10 @@ pub fn init(plan: &Plan<'_>, output: Output) -> Result<(), Failure> {
 }
 
 fn make(plan: &Plan<'_>) -> Result<Made, Failure> {
-    judge(plan)?;
+    judge(plan.hosts)?;
+    let saved_ca = plan.saved.ca.map(Authority::open).transpose()?;
+    let root_key = plan.saved.root_key.map_or_else(|| random_base64(32), read_root_key)?;
+    let token = plan.saved.token.map_or_else(|| random_hex(24), read_text)?;
     make_directory(plan.dir)?;
     let mut entries = fs::read_dir(plan.dir).map_err(|e| Failure::disk("cannot look into the directory", &e))?;
     if entries.next().is_some() {
@@ -118,14 +139,17 @@ fn make(plan: &Plan<'_>) -> Result<Made, Failure> {
                 .advise("name a new directory with --dir"),
         );
     }
-    let cluster = random_hex(12)?;
-    let authority = Authority::init(&plan.dir.join("ca"), &cluster, DAY * ROOT_DAYS)?;
+    let authority = match saved_ca {
+        Some(saved) => saved.copy_to(&plan.dir.join("ca"))?,
+        None => Authority::init(&plan.dir.join("ca"), &random_hex(12)?, DAY * ROOT_DAYS)?,
+    };
+    // A node's certificate names the cluster of its CA.
+    let cluster = authority.root().cluster().to_owned();
     let roots = fs::read(authority.bundle()).map_err(|e| Failure::disk("cannot read the new roots", &e))?;
-    let token = random_hex(24)?;
     write_private(&plan.dir.join("token"), token.as_bytes())?;
     let shared = [
         ("secret", random_hex(32)?.into_bytes()),
-        ("root_key", random_base64(32)?.into_bytes()),
+        ("root_key", root_key.into_bytes()),
         ("token", token.into_bytes()),
         ("ca.pem", roots),
     ];
@@ -140,7 +164,7 @@ fn make(plan: &Plan<'_>) -> Result<Made, Failure> {
         certify(&authority, (id, host), plan.names, &dir)?;
         let file = dir.join("node.toml");
         write_private(&file, text(plan, (id, host), &cluster, ports).as_bytes())?;
-        config::load(&file).map_err(bad_config)?;
+        environment::load_generated(&file).map_err(bad_config)?;
         nodes.push(Machine {
             host: host.clone(),
             https: Address::new(host, ports.https),
@@ -150,14 +174,31 @@ fn make(plan: &Plan<'_>) -> Result<Made, Failure> {
     Ok(Made { cluster, nodes })
 }
 
-fn judge(plan: &Plan<'_>) -> Result<(), Failure> {
-    for (at, host) in plan.hosts.iter().enumerate() {
+pub(super) fn read_text(file: &Path) -> Result<String, Failure> {
+    let text = node_base::config::read_text(file).map_err(bad_config)?;
+    Ok(text.trim().to_owned())
+}
+
+fn read_root_key(file: &Path) -> Result<String, Failure> {
+    let text = read_text(file)?;
+    match Keyring::parse(&text) {
+        Ok(_) => Ok(text),
+        Err(reason) => Err(
+            Failure::new(Exit::BadInput, format!("{} holds no root key", file.display()))
+                .because(reason)
+                .advise("name the former cluster's file node-1/root_key"),
+        ),
+    }
+}
+
+pub(super) fn judge(hosts: &[String]) -> Result<(), Failure> {
+    for (at, host) in hosts.iter().enumerate() {
         let is_address = host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
         if !is_address && !is_host(host) {
             return Err(Failure::new(Exit::Usage, format!("--node {} is no host", quoted(host)))
                 .advise("write the name or the IP address by which the other machines find it, without a port"));
         }
-        if plan.hosts[..at].iter().any(|other| other.eq_ignore_ascii_case(host)) {
+        if hosts[..at].iter().any(|other| other.eq_ignore_ascii_case(host)) {
             return Err(Failure::new(Exit::Usage, format!("--node {host} is there twice"))
                 .because("each node has a machine of its own")
                 .advise("for a trial on one machine name 127.0.0.1, 127.0.0.2 and 127.0.0.3"));
@@ -166,7 +207,12 @@ fn judge(plan: &Plan<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn certify(authority: &Authority, (id, host): (u64, &str), names: &[String], dir: &Path) -> Result<(), Failure> {
+pub(super) fn certify(
+    authority: &Authority,
+    (id, host): (u64, &str),
+    names: &[String],
+    dir: &Path,
+) -> Result<(), Failure> {
     let mut names = [vec!["localhost".to_owned()], names.to_vec()].concat();
     let mut addresses: Vec<IpAddr> = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     match host.parse() {
@@ -203,12 +249,16 @@ fn text(plan: &Plan<'_>, (id, host): (u64, &str), cluster: &str, ports: Ports) -
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     let outside: IpAddr = loopback.unwrap_or(any);
+    let begin = match plan.for_restore {
+        true => "begin_file = \"begin\"      # absent, so the node refuses to start without data\n",
+        false => "",
+    };
     let at = |ip: IpAddr, port: u16| std::net::SocketAddr::new(ip, port);
     format!(
         "# Written by `holdfast cluster init --production`; edit what you like.\n\
          # Every key is explained in deploy/config/node.toml. Paths begin at this file.\n\n\
          [node]\nid = {id}\ndata_dir = \"data\"\nzone = \"zone-{id}\"      # nodes that fail together have the same one\n\n\
-         [cluster]\nid = \"{cluster}\"\nsecret_file = \"secret\"\nshards = {}          # fixed for ever\nreplication = {}\n\
+         [cluster]\nid = \"{cluster}\"\nsecret_file = \"secret\"\nshards = {}          # fixed for ever\nreplication = {}\n{begin}\
          members = [\n{}\n]\n\n\
          [listen]\n\
          mqtt = \"{}\"      # in plain text, for this machine alone\n\
@@ -233,7 +283,7 @@ fn text(plan: &Plan<'_>, (id, host): (u64, &str), cluster: &str, ports: Ports) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use node_base::config::{Place, Problem};
+    use node_base::config::{self, Place, Problem};
     use node_base::identity::Mode;
 
     fn plan<'a>(dir: &'a Path, hosts: &'a [String]) -> Plan<'a> {
@@ -243,7 +293,39 @@ mod tests {
             names: &[],
             shards: 16,
             base_port: None,
+            saved: SavedFiles::default(),
+            for_restore: false,
         }
+    }
+
+    #[test]
+    fn saved_files_are_reused_and_a_node_for_a_restore_may_not_start_empty() {
+        let place = tempfile::tempdir().expect("a directory");
+        let (old, new, hosts) = (place.path().join("old"), place.path().join("new"), ["a".to_owned()]);
+        let former = make(&plan(&old, &hosts)).expect("written");
+        let (ca, root_key, token) = (old.join("ca"), old.join("node-1/root_key"), old.join("token"));
+        let again = Plan {
+            saved: SavedFiles {
+                ca: Some(&ca),
+                root_key: Some(&root_key),
+                token: Some(&token),
+            },
+            for_restore: true,
+            ..plan(&new, &hosts)
+        };
+        assert_eq!(make(&again).expect("written").cluster, former.cluster);
+        for file in [
+            "ca/ca.pem",
+            "ca/root-key.pem",
+            "token",
+            "node-1/root_key",
+            "node-1/ca.pem",
+        ] {
+            let read = |dir: &Path| fs::read(dir.join(file)).expect(file);
+            assert_eq!(read(&old), read(&new), "{file}");
+        }
+        let config = environment::load_generated(&new.join("node-1/node.toml")).expect("accepted");
+        assert!(config.cluster.begin_file.is_some_and(|file| !file.exists()));
     }
 
     /// Whatever hosts are called, a node accepts what is written, alone in its directory.

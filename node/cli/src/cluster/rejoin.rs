@@ -16,6 +16,7 @@ use super::directory::write_private;
 use crate::check::bad_config;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Output};
+use crate::systemd;
 
 /// What a node that joins is told by the cluster.
 const FOUNDERS_KEYS: [&str; 5] = ["members", "shards", "replication", "join_token", "begin_file"];
@@ -38,7 +39,7 @@ pub struct RejoinArgs {
 }
 
 pub fn rejoin(args: &RejoinArgs, output: Output) -> Result<(), Failure> {
-    let before = config::load(&args.config).map_err(bad_config)?;
+    let before = systemd::load_config(&args.config).map_err(bad_config)?;
     let data_dir = before.node.data_dir.clone();
     if let Some(pid) = lock::holder(&data_dir) {
         let what = format!("process {pid} works in {}; nothing was changed", data_dir.display());
@@ -56,13 +57,19 @@ pub fn rejoin(args: &RejoinArgs, output: Output) -> Result<(), Failure> {
     let copy = keep_copy(&args.config)?;
     write_private(&args.config, text.as_bytes())?;
     owned.give(&args.config)?;
-    if let Err(error) = config::load(&args.config) {
+    if let Err(error) = systemd::load_config(&args.config) {
         // As it was: the file says something that a joining node may not say.
         let _ = fs::copy(&copy, &args.config);
         return Err(bad_config(error));
     }
     let aside = set_aside(&data_dir)?;
     say(args, aside.as_deref(), &copy, output);
+    if before.tls.peers.is_some() {
+        output::warn(
+            "the node's certificate names its old id: the first start prints the new id and exits with 65. Then run \
+             `holdfast cert issue --node ID …`, install the certificate and start the node again (docs/repair.md)",
+        );
+    }
     Ok(())
 }
 

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cluster::storage::identity::Identity;
-use node_base::config;
 use reqwest::Method;
 use serde_json::json;
 
@@ -105,7 +104,7 @@ fn cannot_return(directory: &Directory, node: &NodeEntry) -> Option<&'static str
 
 /// Of a founder that may begin its cluster only once. Others are told by their peers that they have.
 fn has_lost_its_data(node: &NodeEntry) -> bool {
-    let Ok(config) = config::load(&node.config) else {
+    let Ok(config) = crate::environment::load_local(&node.config, &[]) else {
         return false;
     };
     let has_begun = config.cluster.begin_file.is_some_and(|file| !file.exists());

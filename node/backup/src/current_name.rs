@@ -1,0 +1,24 @@
+//! A file in the data directory that names the backup which the node writes.
+//!
+//! Commands on the same machine use it to select that backup among several under one prefix.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use crate::layout::History;
+
+/// Hidden, so that every release ignores it when it opens the directory.
+pub const FILE: &str = ".backup-name";
+
+pub fn read(data_dir: &Path) -> Option<String> {
+    let text = fs::read_to_string(data_dir.join(FILE)).ok()?;
+    // A file without the line end was cut short.
+    text.strip_suffix('\n').map(str::to_owned)
+}
+
+/// # Errors
+/// The disk failed.
+pub fn write(data_dir: &Path, history: &History) -> io::Result<()> {
+    fs::write(data_dir.join(FILE), format!("{}\n", history.folder))
+}

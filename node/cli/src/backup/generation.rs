@@ -1,0 +1,179 @@
+//! Decides whether a restored node founds a new cluster or joins the one that the other machines have started.
+//!
+//! Node uuids derive from the restored state and from a salt: the names of the backups that the cluster id has. A
+//! restored cluster adds a backup when it starts, so a second restore gets other uuids. A machine that is restored
+//! late must leave that name out to arrive at the uuids that its peers expect.
+
+use std::time::Duration;
+
+use actors::id::NodeId;
+use actors::time::Timestamp;
+use cluster::backup::{node_uuid, Renewed};
+use node_backup::library::histories;
+use node_backup::restore::Order;
+use node_backup::{reached, History};
+use node_base::clock;
+use node_base::config::NodeConfig;
+use tokio::net::TcpStream;
+
+use super::depot::failed;
+use super::selection::written_at;
+use crate::failure::{Exit, Failure};
+use crate::output;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A backup without progress for this many intervals belongs to no running cluster.
+const ACTIVE_INTERVALS: u32 = 6;
+
+pub struct Generation {
+    pub salt: String,
+    /// The other machines are running already.
+    pub joins: bool,
+}
+
+impl Generation {
+    /// # Errors
+    /// The store cannot be read, or the other machines would reject the node (65, 69).
+    pub async fn of(config: &NodeConfig, order: &Order, groups: &[Renewed]) -> Result<Self, Failure> {
+        let backups = histories(&order.depot, Some(&config.cluster.id))
+            .await
+            .map_err(failed)?;
+        let new = Self {
+            salt: salt(&backups, None),
+            joins: false,
+        };
+        let members = &config.cluster.members;
+        let (Some(me), Some(first), 2..) = (
+            config.node.id,
+            members.iter().map(|member| member.id).min(),
+            members.len(),
+        ) else {
+            return Ok(new);
+        };
+        let peer = running_peer(config).await;
+        if let Some(started) = started_from(&backups, (&config.cluster.id, first), groups) {
+            let own_progress = reached::read_of(&order.depot, started, &[me]).await.map_err(failed)?;
+            match (own_progress.is_empty(), peer) {
+                (true, Some(_)) => {
+                    return Ok(Self {
+                        salt: salt(&backups, Some(started)),
+                        joins: true,
+                    })
+                }
+                (true, None) => return Err(peers_are_down(started)),
+                (false, _) => {}
+            }
+        }
+        let Some(peer) = peer else { return Ok(new) };
+        let active_since = before_now(config.backup.interval * ACTIVE_INTERVALS);
+        for backup in backups.iter().filter(|backup| **backup != order.history) {
+            if written_at(&order.depot, backup).await? > Some(active_since) {
+                return Err(would_be_rejected(peer, backup));
+            }
+        }
+        output::warn(&format!(
+            "warning: node {peer} is running; it accepts this node only if it was restored to the same time. A node \
+             of a running cluster is replaced with `holdfast cluster repair`, not restored"
+        ));
+        Ok(new)
+    }
+}
+
+fn before_now(duration: Duration) -> Timestamp {
+    clock::now().minus_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+}
+
+fn salt(backups: &[History], without: Option<&History>) -> String {
+    let counted = backups.iter().filter(|backup| Some(*backup) != without);
+    counted
+        .map(|backup| backup.folder.as_str())
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+/// The backup of the cluster that was started from this very restore. Its name contains its first node's uuid.
+fn started_from<'a>(
+    backups: &'a [History],
+    (cluster_id, first): (&str, NodeId),
+    groups: &[Renewed],
+) -> Option<&'a History> {
+    backups.iter().find(|backup| {
+        let uuid = format!(
+            "{:032x}",
+            node_uuid(cluster_id, &salt(backups, Some(backup)), first, groups)
+        );
+        backup.folder == format!("{cluster_id}-{}", &uuid[..8])
+    })
+}
+
+/// Another member that accepts connections on its peer port.
+async fn running_peer(config: &NodeConfig) -> Option<NodeId> {
+    for member in config
+        .cluster
+        .members
+        .iter()
+        .filter(|member| Some(member.id) != config.node.id)
+    {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(member.peer.to_string())).await;
+        if matches!(connected, Ok(Ok(_))) {
+            return Some(member.id);
+        }
+    }
+    None
+}
+
+fn peers_are_down(started: &History) -> Failure {
+    Failure::new(Exit::Unavailable, "no other node of the cluster is running")
+        .because(format!(
+            "other machines were restored to this time and started without this one; their backup is {}",
+            started.folder
+        ))
+        .advise("start the other nodes (restore them first if they lost their data), then run this command again")
+}
+
+fn would_be_rejected(peer: NodeId, backup: &History) -> Failure {
+    Failure::new(Exit::BadInput, "the running cluster would reject this node")
+        .because(format!(
+            "node {peer} is running and backup {} is being written; that cluster was restored to another state, or \
+             this node was part of it before",
+            backup.folder
+        ))
+        .advise("use the same --to as on the other machines, or replace this node with `holdfast cluster repair`")
+}
+
+#[cfg(test)]
+mod tests {
+    use actors::id::ShardId;
+    use cluster::backup::Position;
+
+    use super::*;
+
+    fn state(index: u64) -> [Renewed; 1] {
+        [Renewed {
+            shard: ShardId(0),
+            position: Position { term: 1, index },
+            devices: 0,
+            erased: 0,
+        }]
+    }
+
+    /// Adds the backup of a cluster that is restored to `state(7)` and started.
+    fn start(backups: &mut Vec<History>) -> History {
+        let uuid = format!("{:032x}", node_uuid("plant", &salt(backups, None), 1, &state(7)));
+        let started = History::named(&format!("plant-{}", &uuid[..8]));
+        backups.push(started.clone());
+        backups.sort();
+        started
+    }
+
+    #[test]
+    fn a_late_machine_finds_the_latest_cluster_that_was_restored_to_its_state() {
+        let mut backups = vec![History::named("plant-0a1b2c3d")];
+        assert_eq!(started_from(&backups, ("plant", 1), &state(7)), None);
+        for _ in 0..3 {
+            let started = start(&mut backups);
+            assert_eq!(started_from(&backups, ("plant", 1), &state(7)), Some(&started));
+            assert_eq!(started_from(&backups, ("plant", 1), &state(8)), None);
+        }
+    }
+}

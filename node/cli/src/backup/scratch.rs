@@ -1,0 +1,177 @@
+//! Temporary directories for restored data, and the node that a drill starts in one.
+//!
+//! A directory is locked while it is in use. The next command deletes the directories of commands that were killed.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use node_base::config::NodeConfig;
+use tempfile::TempDir;
+use tokio::process::{Child, Command};
+
+use crate::api::Client;
+use crate::cluster::{log_tail, NodeEntry};
+use crate::environment;
+use crate::failure::{Exit, Failure};
+
+/// Hidden, because a node ignores hidden entries of its data directory.
+const PREFIX_IN_DATA: &str = ".holdfast-scratch-";
+const PREFIX: &str = "holdfast-scratch-";
+const LOCK: &str = "scratch.lock";
+const START_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL: Duration = Duration::from_millis(100);
+
+/// Deleted on drop.
+pub struct ScratchDir {
+    dir: TempDir,
+    _lock: File,
+}
+
+impl ScratchDir {
+    /// Creates one in `parent`, or else on the disk of the node's data, or else among the temporary files.
+    ///
+    /// # Errors
+    /// The directory cannot be created (74).
+    pub fn create(parent: Option<&Path>, node: Option<&NodeConfig>) -> Result<Self, Failure> {
+        let data_dir = node.map(|config| config.node.data_dir.as_path());
+        let created = match (parent, data_dir.filter(|dir| dir.is_dir())) {
+            (Some(parent), _) => fs::create_dir_all(parent).and_then(|()| Self::inside(parent, PREFIX)),
+            (None, Some(data_dir)) => Self::near(data_dir),
+            (None, None) => Self::inside(&std::env::temp_dir(), PREFIX),
+        };
+        created.map_err(|error| Failure::disk("failed to create the scratch directory", &error))
+    }
+
+    pub fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Beside the data directory. Inside it only if it is a mount point, or the only writable place on its disk.
+    fn near(data_dir: &Path) -> io::Result<Self> {
+        let data_dir = data_dir.canonicalize()?;
+        let device = |dir: &Path| fs::metadata(dir).map(|metadata| metadata.dev()).ok();
+        let parent = data_dir.parent().filter(|parent| device(parent) == device(&data_dir));
+        match parent.map(|parent| Self::inside(parent, PREFIX)) {
+            Some(Ok(scratch)) => Ok(scratch),
+            _ => Self::inside(&data_dir, PREFIX_IN_DATA),
+        }
+    }
+
+    fn inside(parent: &Path, prefix: &str) -> io::Result<Self> {
+        remove_abandoned(parent, prefix);
+        let parent = std::path::absolute(parent)?;
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let dir = tempfile::Builder::new()
+            .prefix(prefix)
+            .permissions(private)
+            .tempdir_in(parent)?;
+        // Locked before it has its name, so that no other command finds it unlocked.
+        let unnamed = dir.path().join("lock.new");
+        let lock = File::create(&unnamed)?;
+        lock.lock()?;
+        fs::rename(unnamed, dir.path().join(LOCK))?;
+        Ok(Self { dir, _lock: lock })
+    }
+}
+
+fn remove_abandoned(parent: &Path, prefix: &str) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        let is_scratch = entry.file_name().to_string_lossy().starts_with(prefix)
+            && entry.file_type().is_ok_and(|kind| kind.is_dir());
+        let lock = entry.path().join(LOCK);
+        if is_scratch && lock.is_file() && File::open(lock).is_ok_and(|lock| lock.try_lock().is_ok()) {
+            // It may belong to another user; that must not fail this command.
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
+/// A child process that exits when this process does, however this process ends.
+pub struct ScratchNode {
+    child: Child,
+    entry: NodeEntry,
+}
+
+impl ScratchNode {
+    /// # Errors
+    /// The program or the log cannot be opened (74).
+    pub fn spawn(entry: &NodeEntry) -> Result<Self, Failure> {
+        let failed = |error: io::Error| Failure::disk("failed to start the scratch node", &error);
+        let log = File::create(&entry.log).map_err(failed)?;
+        let mut command = Command::new(node_base::program::this());
+        for name in environment::ignored_by_scratch_node() {
+            command.env_remove(name);
+        }
+        command
+            .args(["node", "--exit-with-stdin", "--config"])
+            .arg(&entry.config)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(log)
+            .kill_on_drop(true);
+        Ok(Self {
+            child: command.spawn().map_err(failed)?,
+            entry: entry.clone(),
+        })
+    }
+
+    /// Waits until every shard has a leader.
+    ///
+    /// # Errors
+    /// The node exited, or did not become ready in time (69).
+    pub async fn wait_ready(&mut self, client: &Client, shards: u16) -> Result<(), Failure> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        let what = loop {
+            if let Ok(Some(status)) = self.child.try_wait() {
+                break format!("the scratch node exited ({status})");
+            }
+            let view = crate::cluster::view::ask(client).await;
+            if view.is_some_and(|view| crate::cluster::view::all_led(&view, usize::from(shards))) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                break format!("the scratch node was not ready after {} s", START_TIMEOUT.as_secs());
+            }
+            tokio::time::sleep(POLL).await;
+        };
+        Err(Failure::new(Exit::Unavailable, what).because(log_tail(&self.entry.log)))
+    }
+
+    /// Returns when the process is gone. Its data is of no further use, so it is not stopped gracefully.
+    pub async fn kill(mut self) {
+        // It may have exited already.
+        let _ = self.child.kill().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_abandoned_directories_are_removed() {
+        let parent = tempfile::tempdir().expect("a directory");
+        let create = || ScratchDir::create(Some(parent.path()), None).expect("created");
+        let in_use = create();
+        let [abandoned, foreign] = ["killed", "foreign"].map(|name| parent.path().join(format!("{PREFIX}{name}")));
+        for dir in [&abandoned, &foreign] {
+            fs::create_dir(dir).expect("created");
+        }
+        fs::write(abandoned.join(LOCK), "").expect("written");
+        drop(create());
+        assert!(in_use.path().exists() && foreign.exists() && !abandoned.exists());
+    }
+
+    #[test]
+    fn the_data_directory_stays_untouched() {
+        let parent = tempfile::tempdir().expect("a directory");
+        let data_dir = parent.path().join("data");
+        fs::create_dir(&data_dir).expect("created");
+        let _scratch = ScratchDir::near(&data_dir).expect("created");
+        assert_eq!(fs::read_dir(&data_dir).expect("listed").count(), 0);
+    }
+}

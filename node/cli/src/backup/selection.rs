@@ -1,0 +1,116 @@
+//! Selects one of the backups under a prefix. There are several after a restore, or if clusters share the prefix.
+
+use std::collections::BTreeSet;
+
+use actors::time::Timestamp;
+use node_backup::library::{histories, survey, Scope};
+use node_backup::{current_name, reached, Depot, History};
+use node_base::config::NodeConfig;
+
+use super::depot::failed;
+use crate::failure::{Exit, Failure};
+
+/// What the command line and the node's configuration say about the backup that is meant.
+pub struct Selection<'a> {
+    pub name: Option<&'a str>,
+    pub to: Option<Timestamp>,
+    pub node: Option<&'a NodeConfig>,
+    /// The location is the configuration's, so the node's own backup is expected there.
+    pub is_configured: bool,
+    /// Nothing is at stake in a drill: among a cluster's own backups it takes the one written last.
+    pub is_drill: bool,
+}
+
+impl Selection<'_> {
+    /// # Errors
+    /// There is no such backup (65), or several fit (64).
+    pub async fn select(&self, depot: &Depot) -> Result<History, Failure> {
+        let all = histories(depot, None).await.map_err(failed)?;
+        let named = |name: &str| all.iter().find(|history| history.folder == name).cloned();
+        if let Some(name) = self.name {
+            return named(name).ok_or_else(|| not_found(&format!("backup {name}"), depot));
+        }
+        let current = self.node.and_then(|node| current_name::read(&node.node.data_dir));
+        if let (Some(name), None) = (&current, self.to) {
+            match named(name) {
+                Some(history) => return Ok(history),
+                None if self.is_configured && self.is_drill => {
+                    return Err(not_found(&format!("backup {name} of this node's cluster"), depot))
+                }
+                None => {}
+            }
+        }
+        match &all[..] {
+            [] => return Err(not_found("backup", depot)),
+            [only] => return Ok(only.clone()),
+            _ => {}
+        }
+        let is_own = |history: &History| self.node.is_some_and(|node| history.is_of(&node.cluster.id));
+        let (own, others): (Vec<History>, Vec<History>) = all.iter().cloned().partition(is_own);
+        let mut candidates = self.covering(depot, own).await?;
+        if let Some(history) = candidates
+            .iter()
+            .find(|history| Some(&history.folder) == current.as_ref())
+        {
+            return Ok(history.clone());
+        }
+        if candidates.len() > 1 && self.is_drill {
+            return last_written(depot, candidates).await;
+        }
+        // A cluster that is initialized again for a restore has another id than its backup.
+        if candidates.is_empty() && current.is_none() && is_one_cluster(&others) {
+            candidates = self.covering(depot, others).await?;
+        }
+        match <[History; 1]>::try_from(candidates) {
+            Ok([only]) => Ok(only),
+            Err(_) => {
+                let names: Vec<&str> = all.iter().map(|history| history.folder.as_str()).collect();
+                Err(
+                    Failure::new(Exit::Usage, format!("{} has several backups", depot.place()))
+                        .because(names.join(", "))
+                        .advise("select one with --name; `holdfast backup list` shows their times"),
+                )
+            }
+        }
+    }
+
+    /// The backups from which the requested time can be restored; all of them if none is requested.
+    async fn covering(&self, depot: &Depot, backups: Vec<History>) -> Result<Vec<History>, Failure> {
+        if self.to.is_none() {
+            return Ok(backups);
+        }
+        let mut covering = Vec::new();
+        for history in backups {
+            let survey = survey(depot, &history, Scope::Moment(self.to)).await.map_err(failed)?;
+            if survey.plan(self.to).is_ok() {
+                covering.push(history);
+            }
+        }
+        Ok(covering)
+    }
+}
+
+/// When a node last reported progress to this backup.
+pub async fn written_at(depot: &Depot, history: &History) -> Result<Option<Timestamp>, Failure> {
+    let progress = reached::read_all(depot, history).await.map_err(failed)?;
+    Ok(progress.iter().map(|node| node.written).max())
+}
+
+async fn last_written(depot: &Depot, backups: Vec<History>) -> Result<History, Failure> {
+    let mut dated = Vec::new();
+    for history in backups {
+        dated.push((written_at(depot, &history).await?, history));
+    }
+    let newest = dated.into_iter().max().map(|(_, history)| history);
+    newest.ok_or_else(|| not_found("backup", depot))
+}
+
+fn is_one_cluster(backups: &[History]) -> bool {
+    let clusters = backups.iter().filter_map(|history| history.folder.rsplit_once('-'));
+    clusters.map(|(cluster, _)| cluster).collect::<BTreeSet<_>>().len() == 1
+}
+
+fn not_found(what: &str, depot: &Depot) -> Failure {
+    Failure::new(Exit::BadInput, format!("there is no {what} in {}", depot.place()))
+        .advise("see `holdfast backup list`, or name another location with --from")
+}

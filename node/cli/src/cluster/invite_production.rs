@@ -1,0 +1,180 @@
+//! `cluster invite --node HOST`: writes the files of one more machine into a directory of `cluster init --production`.
+//!
+//! An existing node's files are the template. The running cluster supplies the node id and the join token.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use cluster::Address;
+use node_base::config::{self, NodeConfig, Seed};
+use node_base::tls::{certificates, Facts};
+use serde_json::json;
+use toml_edit::{value, DocumentMut, Item};
+
+use super::directory::{make_directory, write_private};
+use super::invite::TOKEN_LIFE;
+use super::{production, rebalance, rejoin, token};
+use crate::api::Client;
+use crate::cert::Authority;
+use crate::check::bad_config;
+use crate::environment;
+use crate::failure::{Exit, Failure};
+use crate::output::{self, Output};
+
+/// The founder whose files are copied.
+struct Template {
+    dir: PathBuf,
+    config: NodeConfig,
+    /// The stem of its certificate's and its key's file.
+    stem: String,
+}
+
+pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: Output) -> Result<(), Failure> {
+    production::judge(&[host.to_owned()])?;
+    let authority = Authority::open(&dir.join("ca"))?;
+    let template = Template::find(dir)?;
+    let seeds = template.seeds()?;
+    let api_token = match api_token {
+        Some(token) => token.to_owned(),
+        None => production::read_text(&dir.join("token"))?,
+    };
+    let client = Client::trusting(
+        seeds.iter().map(Seed::url).collect(),
+        &api_token,
+        Some(&authority.bundle()),
+    )?;
+    let id = rebalance::look(&client).await?.next_node;
+    if id == 0 {
+        return Err(Failure::new(Exit::Unavailable, "the cluster is still starting").advise("try again in a moment"));
+    }
+    let node_dir = dir.join(format!("node-{id}"));
+    if node_dir.exists() {
+        return Err(
+            Failure::new(Exit::BadInput, format!("node {id} is invited and has not joined")).advise(format!(
+                "start it first, or remove {} to invite it again",
+                node_dir.display()
+            )),
+        );
+    }
+    let join_token = token::make(&client, TOKEN_LIFE).await?;
+    let field = |key: &str| join_token[key].as_str().unwrap_or_default();
+    if let Err(failure) = template.write(&authority, (id, host), &node_dir, (&seeds, field("token"))) {
+        // The first failure is the one to report.
+        let _ = token::revoke(&client, field("id")).await;
+        let _ = fs::remove_dir_all(&node_dir);
+        return Err(failure);
+    }
+    let until = field("expires_at");
+    match output {
+        Output::Json => output::json(&json!({
+            "node": id, "host": host, "dir": node_dir, "config": node_dir.join("node.toml"), "expires_at": until,
+        })),
+        Output::Table => output::line(&format!(
+            "node {id} may join until {until}\n\
+             \x20 copy        {} to {host}, and start the node there (docs/production.md)\n\
+             \x20 then        holdfast cluster rebalance",
+            node_dir.display()
+        )),
+    }
+    Ok(())
+}
+
+impl Template {
+    fn find(dir: &Path) -> Result<Self, Failure> {
+        let entries = fs::read_dir(dir).map_err(|e| Failure::disk(format!("cannot read {}", dir.display()), &e))?;
+        let mut dirs: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+        dirs.sort();
+        let mut failure = Failure::new(Exit::BadInput, format!("{} holds no founder's files", dir.display()))
+            .advise("copy /etc/holdfast of a founding node N into its subdirectory node-N");
+        for dir in dirs.into_iter().filter(|dir| dir.join("node.toml").is_file()) {
+            match environment::load_generated(&dir.join("node.toml")) {
+                Ok(config) if config.cluster.members.is_empty() => {}
+                Ok(config) => {
+                    let stem = format!("node-{}", config.node.id.unwrap_or_default());
+                    return Ok(Self { dir, config, stem });
+                }
+                Err(error) => failure = bad_config(error),
+            }
+        }
+        Err(failure)
+    }
+
+    /// The HTTPS addresses of the founders.
+    fn seeds(&self) -> Result<Vec<Seed>, Failure> {
+        let https = self.config.listen.https.ok_or_else(|| {
+            Failure::new(
+                Exit::BadInput,
+                format!("{} has no listen.https", self.config.file.display()),
+            )
+            .advise("add the machine by hand (docs/grow.md)")
+        })?;
+        let seed = |host: String| Seed {
+            address: Address::new(&host, https.port()),
+            tls: true,
+        };
+        Ok(self
+            .config
+            .cluster
+            .members
+            .iter()
+            .map(|member| seed(member.http.host()))
+            .collect())
+    }
+
+    fn write(
+        &self,
+        authority: &Authority,
+        (id, host): (u64, &str),
+        dir: &Path,
+        (seeds, join_token): (&[Seed], &str),
+    ) -> Result<(), Failure> {
+        let unreadable = |error| Failure::disk(format!("cannot read {}", self.dir.display()), &error);
+        make_directory(dir)?;
+        for entry in fs::read_dir(&self.dir).map_err(unreadable)? {
+            let entry = entry.map_err(unreadable)?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if entry.path().is_file() && !name.starts_with("node.") && !name.starts_with("node-") {
+                write_private(&dir.join(name), &fs::read(entry.path()).map_err(unreadable)?)?;
+            }
+        }
+        write_private(&dir.join(rejoin::TOKEN_FILE), join_token.as_bytes())?;
+        production::certify(authority, (id, host), &self.shared_names(), dir)?;
+        let text = config::read_text(&self.config.file).map_err(bad_config)?;
+        let mut document = rejoin::joining(&text, seeds, true)?;
+        document["node"]["id"] = value(i64::try_from(id).unwrap_or(i64::MAX));
+        document["node"]["zone"] = value(format!("zone-{id}"));
+        document["cluster"]["announce"] = value(host);
+        document["tls"]["cert_file"] = value(format!("node-{id}.pem"));
+        document["tls"]["key_file"] = value(format!("node-{id}.key"));
+        move_listeners(&mut document, host);
+        let file = dir.join("node.toml");
+        write_private(&file, document.to_string().as_bytes())?;
+        environment::load_generated(&file).map(|_| ()).map_err(bad_config)
+    }
+
+    /// The DNS names in the template's certificate that are no node's own, such as a load balancer's.
+    fn shared_names(&self) -> Vec<String> {
+        let chain = certificates(&self.dir.join(format!("{}.pem", self.stem))).unwrap_or_default();
+        let facts = chain.first().and_then(|certificate| Facts::read(certificate).ok());
+        let names = facts.map(|facts| facts.names).unwrap_or_default();
+        let members = &self.config.cluster.members;
+        let is_own =
+            |name: &str| name == "localhost" || members.iter().any(|m| m.http.host().eq_ignore_ascii_case(name));
+        let dns = names.iter().filter_map(|name| name.strip_prefix("DNS:"));
+        dns.filter(|name| !is_own(name)).map(str::to_owned).collect()
+    }
+}
+
+/// In a trial on one machine, each node listens on a loopback address of its own.
+fn move_listeners(document: &mut DocumentMut, host: &str) {
+    let own = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback);
+    let (Some(ip), Some(listen)) = (own, document.get_mut("listen").and_then(Item::as_table_like_mut)) else {
+        return;
+    };
+    for (_, item) in listen.iter_mut() {
+        if let Some(address) = item.as_str().and_then(|text| text.parse::<SocketAddr>().ok()) {
+            *item = value(SocketAddr::new(ip, address.port()).to_string());
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Runs the scheduled restore drill in a child process, on the node that leads the catalog.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use actors::id::ShardId;
+use node_backup::drills::DrillReport;
+use node_backup::keeper::Groups;
+use node_backup::{drill_monitor, Service};
+use node_base::config::NodeConfig;
+use node_base::{clock, program};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+/// A node starts a drill after it has led the catalog for this long, so that a rolling restart starts none.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+const DRILL_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
+/// The priority of the backup itself.
+const NICE: &str = "10";
+const ERROR_CHARS_MAX: usize = 2_000;
+
+pub fn start(config: &NodeConfig, service: &Arc<Service>, groups: Arc<dyn Groups>) {
+    let (monitored, data_dir) = (service.clone(), config.node.data_dir.clone());
+    let schedule = (config.backup.drill.every(), config.backup.interval);
+    actix_rt::spawn(async move { drill_monitor::run(&monitored, &data_dir, schedule).await });
+    let (service, file) = (service.clone(), config.file.clone());
+    actix_rt::spawn(async move { run_when_due(&service, &*groups, &file).await });
+}
+
+async fn run_when_due(service: &Service, groups: &dyn Groups, config: &Path) {
+    let mut was_leader = false;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let is_leader = groups.led().contains(&ShardId::CATALOG);
+        let is_due = service.drills.status().next_at().is_some_and(|due| due <= clock::now());
+        if let Some(history) = groups.history().filter(|_| is_due && is_leader && was_leader) {
+            run_and_record(service, config, &history.folder).await;
+        }
+        was_leader = is_leader;
+    }
+}
+
+/// The child process stores its own report. If it could not (it failed early, was killed, or the store refused the
+/// report), the node records the result.
+async fn run_and_record(service: &Service, config: &Path, name: &str) {
+    info!(backup = name, "restore drill started");
+    let (at, started, previous) = (clock::now(), Instant::now(), service.drills.status().last);
+    let result = timeout(DRILL_TIMEOUT, run_process(config, name)).await;
+    let result = result.unwrap_or_else(|_| Err(format!("timed out after {} s", DRILL_TIMEOUT.as_secs())));
+    match &result {
+        Ok(()) => info!(backup = name, "restore drill passed"),
+        Err(error) => warn!(backup = name, error, "restore drill failed"),
+    }
+    drill_monitor::refresh(service).await;
+    if service.drills.status().last == previous {
+        service.drills.record(DrillReport {
+            at,
+            passed: result.is_ok(),
+            problems: result.err().into_iter().collect(),
+            seconds_to_answer: started.elapsed().as_secs_f64(),
+            ..DrillReport::default()
+        });
+    }
+}
+
+async fn run_process(config: &Path, name: &str) -> Result<(), String> {
+    let mut command = tokio::process::Command::new("nice");
+    command.args(["-n", NICE]).arg(executable());
+    command
+        .args(["backup", "drill", "--name", name, "--config"])
+        .arg(config);
+    let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await;
+    let output = output.map_err(|error| format!("failed to start the drill: {error}"))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    // Progress lines precede the error.
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let error = stderr.find("error: ").map_or(&*stderr, |start| &stderr[start..]);
+    let error: String = error.trim().chars().take(ERROR_CHARS_MAX).collect();
+    Err(format!("{}: {error}", output.status))
+}
+
+/// This program, also after an upgrade has replaced its file. To `nice`, `/proc/self` would mean `nice`.
+fn executable() -> PathBuf {
+    let program = program::this();
+    match program.starts_with("/proc/self") {
+        true => PathBuf::from(format!("/proc/{}/exe", std::process::id())),
+        false => program,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::faults::Faults;
+    use node_backup::{DepotSettings, KeeperSettings};
+    use node_base::clock::SystemClock;
+
+    use super::*;
+
+    /// The test program rejects the drill's arguments, and the store was never opened.
+    #[actix_rt::test]
+    async fn a_drill_that_fails_before_it_reaches_the_store_is_recorded() {
+        let keeper = KeeperSettings::new(PathBuf::from("unused"));
+        let service = Service::new(
+            &DepotSettings::default(),
+            &keeper,
+            Faults::new(1, false, Arc::new(SystemClock::new())),
+        );
+        run_and_record(&service, Path::new("node.toml"), "plant-0a1b2c3d").await;
+        let last = service.drills.status().last.expect("a report");
+        assert!(!last.passed && last.problems[0].contains("exit status"), "{last:?}");
+    }
+}
