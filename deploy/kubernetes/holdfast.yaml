@@ -175,13 +175,37 @@ spec:
           labelSelector:
             matchLabels: { app.kubernetes.io/name: holdfast }
       initContainers:
-        # Does nothing, and must stay. While a postStart hook runs, the kubelet tells nobody a pod's address, unless
-        # a container of the pod has ended before (kubernetes/kubernetes#85966). The hook below waits for a
+        # Restores an empty volume while the ConfigMap holdfast-restore exists (docs/backup.md).
+        #
+        # It must stay even if you never restore. While a postStart hook runs, the kubelet publishes no pod address
+        # unless a container of the pod has ended before (kubernetes/kubernetes#85966). The hook below waits for a
         # majority, and pods that start together find each other by their addresses: none would ever be ready.
         - name: address
           image: holdfast:0.2.0
           imagePullPolicy: IfNotPresent
-          command: ["holdfast", "--version"]
+          command:
+            - /bin/sh
+            - -c
+            - |
+              [ -n "$RESTORE_TO" ] || exit 0
+              export HOLDFAST_NODE_ID=$((${POD_NAME##*-} + 1))
+              # Only the three founders are restored; further pods join them.
+              [ "$HOLDFAST_NODE_ID" -le 3 ] || exit 0
+              data=/var/lib/holdfast/data
+              if [ -e "$data/identity" ] && [ ! -e "$data/.restoring" ]; then exit 0; fi
+              exec holdfast backup restore --config /etc/holdfast/node.toml --this-node --to "$RESTORE_TO" \
+                ${RESTORE_NAME:+--name "$RESTORE_NAME"}
+          env:
+            - name: POD_NAME
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+          envFrom:
+            - configMapRef: { name: holdfast-restore, optional: true }
+            - secretRef: { name: holdfast-backup, optional: true }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/holdfast }
+            - { name: config, mountPath: /etc/holdfast, readOnly: true }
+            - { name: secrets, mountPath: /run/secrets/holdfast, readOnly: true }
+            - { name: peers, mountPath: /run/secrets/holdfast-peers, readOnly: true }
           resources:
             requests: { cpu: "1", memory: 2Gi }
             limits: { memory: 4Gi }
@@ -214,6 +238,9 @@ spec:
             # For the hooks; the node itself reads the file.
             - name: HOLDFAST_TOKEN
               valueFrom: { secretKeyRef: { name: holdfast, key: operator-token } }
+          # The backup's location and keys, as HOLDFAST_BACKUP_* variables (docs/backup.md).
+          envFrom:
+            - secretRef: { name: holdfast-backup, optional: true }
           ports:
             - { name: mqtt, containerPort: 1883 }
             - { name: ws, containerPort: 8083 }

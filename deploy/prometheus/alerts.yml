@@ -294,6 +294,23 @@ groups:
           summary: "Retention deleted {{ $labels.topic }} records before consumer group {{ $labels.group }} read them"
           runbook: docs/operations.md#holdfastconsumerlostrecords
 
+      - alert: HoldfastRestoreDrillFailed
+        # Only the node that ran the drill knows of a failure that it could not store.
+        expr: max by (job) (holdfast_backup_drill_failed) == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The last restore drill of {{ $labels.job }} failed"
+          runbook: docs/operations.md#holdfastrestoredrillfailed
+
+      - alert: HoldfastRestoreDrillOverdue
+        expr: max by (job) (holdfast_backup_drill_overdue) == 1
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "No restore drill of {{ $labels.job }} has passed on schedule"
+          runbook: docs/operations.md#holdfastrestoredrilloverdue
+
       - alert: HoldfastRouteStuck
         # The pause between two attempts grows to five minutes.
         expr: |

@@ -398,6 +398,37 @@ tests:
               summary: Retention deleted telemetry records before consumer group billing read them
               runbook: docs/operations.md#holdfastconsumerlostrecords
 
+  - name: a restore drill that fails on one node, and later is overdue
+    interval: 1m
+    input_series:
+      - series: 'holdfast_backup_drill_failed{job="holdfast", instance="a"}'
+        values: '0x4 1x10 0x30'
+      - series: 'holdfast_backup_drill_failed{job="holdfast", instance="b"}'
+        values: '0x46'
+      - series: 'holdfast_backup_drill_overdue{job="holdfast", instance="a"}'
+        values: '0x19 1x26'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: HoldfastRestoreDrillFailed
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: The last restore drill of holdfast failed
+              runbook: docs/operations.md#holdfastrestoredrillfailed
+      - eval_time: 20m
+        alertname: HoldfastRestoreDrillFailed
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: HoldfastRestoreDrillOverdue
+        exp_alerts: []
+      - eval_time: 40m
+        alertname: HoldfastRestoreDrillOverdue
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: No restore drill of holdfast has passed on schedule
+              runbook: docs/operations.md#holdfastrestoredrilloverdue
+
   - name: a route whose destination takes nothing, beside one that only stumbles
     interval: 1m
     input_series:

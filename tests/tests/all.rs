@@ -32,6 +32,7 @@ mod client_routes;
 mod client_tls;
 mod deploy_files;
 mod deploy_prometheus;
+mod deploy_restore;
 mod fault_catchup;
 mod fault_damage;
 mod fault_disk_full;

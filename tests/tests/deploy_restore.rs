@@ -1,0 +1,413 @@
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // tests run in real time
+#![allow(clippy::unwrap_used, clippy::panic)] // a failed step fails the test
+//! Backups of production clusters as they are deployed: the guide's commands under the systemd unit, drills beside a
+//! live node, and restores machine by machine.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use holdfast_tests::clients::dev::{binary, free_ports, told};
+use holdfast_tests::clients::http::Http;
+use holdfast_tests::clients::{deploy, eventually};
+use nix::sys::signal::{kill, Signal};
+use nix::unistd::Pid;
+use reqwest::Method;
+
+const DATA_DIR: &str = "HOLDFAST_NODE_DATA_DIR";
+const DEVICE: &str = "/api/v1/devices/lamp-1";
+/// The time in the guide's examples.
+const GUIDE_TIME: &str = "2026-12-23T11:55:00Z";
+
+/// The files of `cluster init --production`, for nodes on 127.0.0.N.
+struct Plant {
+    dir: PathBuf,
+    port: u16,
+}
+
+impl Plant {
+    fn init(dir: PathBuf, nodes: u8, depot: &Path) -> Self {
+        let port = free_ports(10);
+        let mut init = holdfast("cluster init --production --shards 2");
+        init.args(["--base-port", &port.to_string(), "--dir"]).arg(&dir);
+        for id in 1..=nodes {
+            init.args(["--node", &format!("127.0.0.{id}")]);
+        }
+        expect(&mut init, 0, "");
+        let plant = Self { dir, port };
+        (1..=nodes).for_each(|id| plant.add_backup(id, depot));
+        plant
+    }
+
+    fn add_backup(&self, id: u8, depot: &Path) {
+        let text = fs::read_to_string(self.config(id)).unwrap();
+        let section = format!("[backup]\ndepot = {depot:?}\ninterval = \"1s\"\n");
+        fs::write(self.config(id), text + &section).unwrap();
+    }
+
+    fn config(&self, id: u8) -> PathBuf {
+        self.dir.join(format!("node-{id}/node.toml"))
+    }
+
+    fn data(&self, id: u8) -> PathBuf {
+        self.config(id).with_file_name("data")
+    }
+
+    fn command(&self, id: u8, words: &str) -> Command {
+        let mut command = holdfast(words);
+        command.arg("--config").arg(self.config(id));
+        command
+    }
+
+    fn start(&self, id: u8) -> Process {
+        Process::spawn(&mut self.command(id, "node"))
+    }
+
+    /// Waits until the node is ready.
+    fn ready(&self, id: u8) -> Http {
+        let token = fs::read_to_string(self.dir.join("token")).unwrap();
+        let http = Http::new(([127, 0, 0, id], self.port + 1).into(), &token);
+        eventually("the node is ready", || {
+            let answer = http.try_send(Method::GET, "/readyz", &[], Vec::new())?;
+            (answer.status == 200).then_some(())
+        });
+        http
+    }
+}
+
+/// Killed on drop.
+struct Process(Child);
+
+impl Process {
+    fn spawn(command: &mut Command) -> Self {
+        Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn holdfast(words: &str) -> Command {
+    let mut command = Command::new(binary());
+    command.args(words.split(' '));
+    command
+}
+
+#[track_caller]
+fn expect(command: &mut Command, code: i32, part: &str) -> String {
+    let (found, output) = told(&command.output().unwrap());
+    assert!(found == code && output.contains(part), "{command:?}: {found}: {output}");
+    output
+}
+
+/// Writes the device, and returns a time to which it can be restored.
+fn back_up_device(http: &Http) -> String {
+    let device = eventually("the device is written", || {
+        let answer = http.send("PUT", DEVICE, &[], "{}");
+        (answer.status < 300).then(|| answer.json())
+    });
+    eventually("the device is in the backup", || {
+        let backup = http.get("/api/v1/backups").json();
+        let restorable = backup["restorable"].as_str()?;
+        (restorable > device["updated_at"].as_str()?).then(|| restorable.to_owned())
+    })
+}
+
+fn has_exited(pid: i32) -> Option<()> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    (stat.is_empty() || stat.contains(") Z ")).then_some(())
+}
+
+/// The shell block of the backup guide that contains `part`.
+fn guide(part: &str) -> String {
+    let page = deploy::text("docs/backup.md");
+    let mut blocks = page
+        .split("```sh\n")
+        .skip(1)
+        .filter_map(|rest| rest.split("```").next());
+    let block = blocks.find(|block| block.contains(part));
+    block.unwrap_or_else(|| panic!("no commands with {part:?}")).to_owned()
+}
+
+/// A machine with the package, simulated by `tests/systemd`.
+struct Machine {
+    root: PathBuf,
+    mnt: PathBuf,
+}
+
+impl Machine {
+    fn install(root: PathBuf, mnt: &Path, plant: &Plant) -> Self {
+        let machine = Self {
+            root,
+            mnt: mnt.to_owned(),
+        };
+        let files = plant.dir.join("node-1");
+        let copy =
+            format!("cp {files:?}/* /etc/holdfast; chown root:holdfast /etc/holdfast/*; chmod 640 /etc/holdfast/*");
+        expect(&mut machine.shell(&copy), 0, "");
+        expect(&mut machine.shell(&guide("ReadWritePaths")), 0, "");
+        machine
+    }
+
+    fn shell(&self, commands: &str) -> Command {
+        let mut command = Command::new("unshare");
+        command
+            .args(["--mount", "sh"])
+            .arg(deploy::file("tests/systemd/machine.sh"))
+            .args([&self.root, &self.mnt, &binary()])
+            .arg(deploy::file("deploy/systemd/holdfast.service"))
+            .arg(commands);
+        command
+    }
+
+    fn kill_service(&self) {
+        let file = self.root.join("var-lib/service.pid");
+        let Ok(pid) = fs::read_to_string(&file) else { return };
+        let pid = pid.trim().parse().unwrap();
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        eventually("the service has exited", || has_exited(pid));
+        fs::remove_file(file).unwrap();
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{:?}", fs::read_to_string(self.root.join("var-lib/service.log")));
+        }
+        self.kill_service();
+    }
+}
+
+#[test]
+fn the_guide_restores_a_cluster_under_the_systemd_unit() {
+    let probe = "mount -t tmpfs tmpfs /mnt && command -v runuser && setpriv --reuid 10001 true";
+    let probed = Command::new("unshare").args(["--mount", "sh", "-c", probe]).output();
+    if !probed.is_ok_and(|output| output.status.success()) {
+        eprintln!("not tested: the unit's sandbox needs root, a mount namespace, runuser and setpriv");
+        return;
+    }
+    let work = tempfile::tempdir().unwrap();
+    let (work, depot) = (work.path(), Path::new("/mnt/backup"));
+    let mnt = work.join("mnt");
+    fs::create_dir(&mnt).unwrap();
+    fs::set_permissions(&mnt, fs::Permissions::from_mode(0o755)).unwrap();
+    let drill = "systemctl sandbox holdfast backup drill --config /etc/holdfast/node.toml";
+
+    let old = Plant::init(work.join("plant-7"), 1, depot);
+    let lost = Machine::install(work.join("lost"), &mnt, &old);
+    expect(&mut lost.shell("systemctl enable --now holdfast"), 0, "");
+    let time = back_up_device(&old.ready(1));
+    expect(&mut lost.shell(drill), 0, "passed");
+    assert!(!lost.root.join("var-lib/holdfast/data/.restoring").exists());
+    drop(lost);
+
+    let new = Plant {
+        dir: work.join("plant-7-new"),
+        port: free_ports(10),
+    };
+    let init = guide("--for-restore")
+        .replacen("holdfast", &format!("{:?}", binary()), 1)
+        .replace("--shards 64", &format!("--shards 2 --base-port {}", new.port))
+        .replace(
+            "node-1.example --node node-2.example --node node-3.example",
+            "127.0.0.1",
+        );
+    expect(Command::new("sh").args(["-ec", &init]).current_dir(work), 0, "");
+    new.add_backup(1, depot);
+    let machine = Machine::install(work.join("new"), &mnt, &new);
+    expect(&mut machine.shell("systemctl sandbox"), 65, "backup restore");
+    expect(&mut machine.shell(&guide("runuser").replace(GUIDE_TIME, &time)), 0, "");
+    new.ready(1).get(DEVICE).expect(200);
+    back_up_device(&new.ready(1));
+    expect(&mut machine.shell(drill), 0, "passed");
+    machine.kill_service();
+
+    // Root forgets both the user and the variable.
+    let careless = format!(
+        "rm -r /var/lib/holdfast/data
+         holdfast backup restore --config /etc/holdfast/node.toml --this-node --to {time}
+         systemctl enable --now holdfast"
+    );
+    expect(&mut machine.shell(&careless), 0, "into /var/lib/holdfast/data");
+    new.ready(1).get(DEVICE).expect(200);
+}
+
+#[test]
+fn no_command_touches_the_data_of_a_node_that_has_run() {
+    let work = tempfile::tempdir().unwrap();
+    let plant = Plant::init(work.path().join("plant"), 1, &work.path().join("backup"));
+    let (data, node) = (plant.data(1), plant.start(1));
+    let time = back_up_device(&plant.ready(1));
+    let restore = || plant.command(1, &format!("backup restore --this-node --to {time}"));
+    let marker = data.join(".restoring");
+
+    expect(plant.command(1, "backup drill").env(DATA_DIR, &data), 0, "passed");
+    assert!(!marker.exists());
+    let local = work.path().join("local");
+    let in_local = |words: &str| {
+        let mut command = holdfast(words);
+        command.arg("--dir").arg(&local).env(DATA_DIR, &data);
+        command
+    };
+    let words = format!("backup restore --nodes 1 --base-port {}", free_ports(10));
+    expect(
+        in_local(&words).arg("--config").arg(plant.config(1)),
+        0,
+        "development defaults",
+    );
+    let started = told(&in_local("cluster up --detach").output().unwrap());
+    expect(&mut in_local("cluster down"), 0, "");
+    assert_eq!(started.0, 0, "{}", started.1);
+
+    // As the drill of release 85a7ab0b left it.
+    fs::create_dir(&marker).unwrap();
+    expect(&mut restore(), 65, "in use");
+    drop(node);
+    expect(&mut restore(), 65, "holds data");
+    expect(
+        plant.command(1, "backup restore").arg("--dir").arg(&data),
+        65,
+        "never overwrites",
+    );
+    let node = plant.start(1);
+    plant.ready(1).get(DEVICE).expect(200);
+    assert!(!marker.exists());
+    drop(node);
+
+    // An interrupted restore is refused by the node, and can be repeated.
+    fs::remove_dir_all(&data).unwrap();
+    expect(&mut restore(), 0, "");
+    fs::create_dir(&marker).unwrap();
+    expect(&mut plant.command(1, "node"), 74, "unfinished restore");
+    expect(&mut restore(), 0, "");
+    let elsewhere = work.path().join("elsewhere");
+    expect(
+        plant.command(1, "node").env(DATA_DIR, elsewhere),
+        65,
+        "holds this node's data",
+    );
+    let _node = plant.start(1);
+    plant.ready(1).get(DEVICE).expect(200);
+}
+
+#[test]
+fn drills_test_their_own_cluster_and_report_failures() {
+    let work = tempfile::tempdir().unwrap();
+    let depot = work.path().join("backup");
+    let [plant, other] = ["plant", "other"].map(|name| Plant::init(work.path().join(name), 1, &depot));
+    let _nodes = [plant.start(1), other.start(1)];
+    let http = plant.ready(1);
+    back_up_device(&http);
+    back_up_device(&other.ready(1));
+    let name = http.get("/api/v1/backups").json()["name"].as_str().unwrap().to_owned();
+    let drill = |scratch: &Path| {
+        let mut command = plant.command(1, "backup drill");
+        command.arg("--scratch").arg(scratch);
+        command
+    };
+    let await_metric = |value: f64| {
+        eventually("the metric shows the last drill", || {
+            (http.metric("holdfast_backup_drill_failed") == value).then_some(())
+        });
+    };
+
+    // A file is in the way, so the report cannot be stored.
+    let scratch = work.path().join("scratch");
+    let reports = depot.join(&name).join("drills");
+    fs::write(&reports, "").unwrap();
+    let verdict = expect(&mut drill(&scratch), 0, "failed to record");
+    assert!(verdict.contains("passed") && verdict.contains(&name), "{verdict}");
+    fs::remove_file(reports).unwrap();
+
+    expect(&mut drill(&plant.config(1)), 1, "scratch directory");
+    await_metric(1.0);
+    let token = fs::read_to_string(plant.dir.join("token")).unwrap();
+    let status = format!(
+        "cluster status --url http://127.0.0.1:{} --token {token}",
+        plant.port + 1
+    );
+    let (_, status) = told(&holdfast(&status).output().unwrap());
+    assert!(status.contains("failed to create the scratch directory"), "{status}");
+
+    let killed = Process::spawn(&mut drill(&scratch));
+    let scratch_node: i32 = eventually("the scratch node runs", || {
+        let dir = fs::read_dir(&scratch).ok()?.next()?.ok()?.path();
+        fs::read_to_string(dir.join("cluster/node-1/data/node.pid"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+    });
+    drop(killed);
+    eventually("the scratch node exits with the drill", || has_exited(scratch_node));
+    expect(&mut drill(&scratch), 0, "passed");
+    assert_eq!(fs::read_dir(&scratch).unwrap().count(), 0);
+    await_metric(0.0);
+    expect(
+        &mut plant.command(1, "backup list --endpoint http://127.0.0.1:1"),
+        64,
+        "apply to a bucket",
+    );
+}
+
+/// The script of the StatefulSet's init container, for this node.
+fn init_container(plant: &Plant, id: u8, time: &str) -> Command {
+    let manifest = deploy::text("deploy/kubernetes/holdfast.yaml");
+    let (_, rest) = manifest.split_once("initContainers:").unwrap();
+    let (script, _) = rest.split_once("- |\n").unwrap().1.split_once("env:").unwrap();
+    let script = script
+        .replace("exec holdfast", &format!("exec {:?}", binary()))
+        .replace("/etc/holdfast/node.toml", plant.config(id).to_str().unwrap())
+        .replace("/var/lib/holdfast/data", plant.data(id).to_str().unwrap());
+    let mut command = Command::new("sh");
+    command.args(["-c", &script]);
+    command
+        .env("POD_NAME", format!("holdfast-{}", id - 1))
+        .env("RESTORE_TO", time);
+    command
+}
+
+#[test]
+fn machines_that_are_restored_or_invited_later_join() {
+    let work = tempfile::tempdir().unwrap();
+    let depot = work.path().join("backup");
+    let old = Plant::init(work.path().join("old"), 1, &depot);
+    let lost = old.start(1);
+    let time = back_up_device(&old.ready(1));
+    drop(lost);
+
+    let new = Plant::init(work.path().join("new"), 3, &depot);
+    for id in 1..=3 {
+        let root_key = |plant: &Plant, id| plant.config(id).with_file_name("root_key");
+        fs::copy(root_key(&old, 1), root_key(&new, id)).unwrap();
+    }
+    let mut nodes = Vec::new();
+    for id in [1, 2] {
+        expect(&mut init_container(&new, id, &time), 0, "restored backup");
+    }
+    nodes.extend([new.start(1), new.start(2)]);
+    back_up_device(&new.ready(1));
+    expect(&mut init_container(&new, 3, &time), 0, "joins the nodes");
+    nodes.push(new.start(3));
+    new.ready(3).get(DEVICE).expect(200);
+    assert_eq!(
+        expect(&mut init_container(&new, 3, &time), 0, ""),
+        "",
+        "a restarted pod keeps its data"
+    );
+
+    expect(holdfast("cluster invite --dir").arg(&new.dir), 64, "--node HOST");
+    expect(
+        holdfast("cluster invite --node 127.0.0.4 --dir").arg(&new.dir),
+        0,
+        "node 4 may join",
+    );
+    nodes.push(new.start(4));
+    new.ready(4).get(DEVICE).expect(200);
+}
