@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::feed::{FeedId, Record, Topic};
-use actors::id::TenantId;
+use actors::id::{DeviceKey, TenantId};
 use actors::ports::CallError;
-use actors::time::Timestamp;
+use actors::time::{Step, Steps, Timestamp};
 
-use super::trimming::trim;
+use super::trimming::{oldest, trim};
 use super::{begin, page};
 use crate::api::{FeedCursor, FeedFrom, FeedGroupKey, FeedPage, FeedQuery, FEED_GROUPS_MAX};
 use crate::background::Background;
 use crate::config::FeedLimits;
 use crate::feed::FeedChange;
 use crate::raft::group::Group;
-use crate::testing::fleet::Fleet;
+use crate::testing::fleet::{device, payload, register, telemetry, Fleet};
 use crate::testing::replicas::{propose, Replicas};
 use crate::testing::{run, SHARD};
 
@@ -164,7 +164,7 @@ fn a_reader_begins_by_time_and_hears_of_what_was_removed() {
             bytes: 300_000,
             ..FeedLimits::default()
         };
-        assert!(trim(&group.shared, fleet.now, limits).unwrap() >= 600_000);
+        assert!(trim(&group.shared, (fleet.now, &Steps::default()), limits).unwrap() >= 600_000);
         let page = start(FeedFrom::Oldest).await.unwrap();
         assert!((70..100).contains(&page.oldest), "{page:?}");
         let late = reader.ask(group, FeedFrom::Number(3), 1).await.unwrap();
@@ -176,7 +176,7 @@ fn a_reader_begins_by_time_and_hears_of_what_was_removed() {
             age: Duration::from_millis(10),
             ..FeedLimits::default()
         };
-        trim(&group.shared, fleet.now.plus_millis(1_000), old).unwrap();
+        trim(&group.shared, (fleet.now.plus_millis(1_000), &Steps::default()), old).unwrap();
         let page = start(FeedFrom::Oldest).await.unwrap();
         assert_eq!((page.oldest, page.end), (100, 100));
         report(group, &mut fleet, 100..101, 4).await;
@@ -245,5 +245,55 @@ fn a_groups_place_survives_and_there_is_room_for_so_many() {
         let month = 30 * 24 * 3600 * 1000;
         assert!(group.change_feeds(&late(month)).await.unwrap().mismatched.is_empty());
         assert_eq!(group.shared.feed_groups(TenantId(2)).len(), FEED_GROUPS_MAX);
+    });
+}
+
+fn first_kept(group: &Group, feed: FeedId) -> u64 {
+    oldest(&*group.shared.store.view(), group.shared.space(), feed).unwrap()
+}
+
+#[test]
+fn retention_by_size_trims_the_largest_tenant_and_spares_older_records_of_others() {
+    run(async {
+        let replicas = Replicas::start(1).await;
+        let (group, mut fleet) = (&replicas.leader().await.group, Fleet::default());
+        assert!(begin(group).await);
+        let tenant = TenantId(7);
+        let quiet = DeviceKey::new(tenant, device("pump").device);
+        let items = [register(), telemetry(vec![1; 50_000])].map(|command| fleet.decide(&quiet, &command).unwrap());
+        propose(group, payload(&items)).await.await.unwrap().unwrap();
+        report(group, &mut fleet, 0..100, 10_000).await;
+        group.shared.settle().unwrap();
+        let limits = FeedLimits {
+            bytes: 300_000,
+            ..FeedLimits::default()
+        };
+        trim(&group.shared, (fleet.now, &Steps::default()), limits).unwrap();
+        assert_eq!(first_kept(group, FeedId { tenant, ..FEED }), 0);
+        assert!((75..100).contains(&first_kept(group, FEED)));
+    });
+}
+
+#[test]
+fn a_clock_correction_does_not_age_records() {
+    const DAY_MS: u64 = 86_400_000;
+    run(async {
+        let replicas = Replicas::start(1).await;
+        let (group, mut fleet) = (&replicas.leader().await.group, Fleet::default());
+        assert!(begin(group).await);
+        report(group, &mut fleet, 0..10, 4).await;
+        group.shared.settle().unwrap();
+        let (from, to) = (fleet.now, fleet.now.plus_millis(2 * DAY_MS));
+        let mut steps = Steps::default();
+        steps.push(Step { from, to });
+        for (elapsed_ms, expected) in [(DAY_MS / 2, 0), (DAY_MS + 1, 10)] {
+            trim(
+                &group.shared,
+                (to.plus_millis(elapsed_ms), &steps),
+                FeedLimits::default(),
+            )
+            .unwrap();
+            assert_eq!(first_kept(group, FEED), expected, "after {elapsed_ms} ms");
+        }
     });
 }

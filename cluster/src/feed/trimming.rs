@@ -1,10 +1,11 @@
 //! Lets old records of feeds go, on each replica by itself: what is left of a feed is no part of what replicas share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 
 use actors::feed::FeedId;
-use actors::time::Timestamp;
+use actors::id::TenantId;
+use actors::time::{Steps, Timestamp};
 use actors::wire::codec::{self, CodecError};
 
 use super::writing::BatchNote;
@@ -38,44 +39,43 @@ pub fn oldest(view: &dyn StateView, space: Space, feed: FeedId) -> io::Result<u6
     Ok(told.map_err(damaged)?.unwrap_or_default())
 }
 
-/// Removes rows of records that are too old or too many. Blocks; says how many bytes went.
+/// Applies retention by age, then by size. Blocks; returns the number of bytes removed.
+///
+/// Clock corrections in `steps` do not count as age. Retention by size always takes the oldest batch of the tenant
+/// with the most bytes, so a tenant loses nothing to it while it holds no more than an equal share.
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn trim(shared: &GroupShared, now: Timestamp, limits: FeedLimits) -> io::Result<u64> {
+pub fn trim(shared: &GroupShared, (now, steps): (Timestamp, &Steps), limits: FeedLimits) -> io::Result<u64> {
     let space = shared.space();
     let view = shared.store.view();
-    let mut notes: BTreeMap<(Timestamp, FeedId, u64), u64> = BTreeMap::new();
-    let (mut bytes, mut damaged) = (0, None);
-    for feed in feeds(&*view, space)? {
-        let KeyRange { from, to } = space.feed_notes(feed);
-        view.scan(&from, &to, &mut |key, value| {
-            match (keys::parse_feed_note(key), codec::decode::<BatchNote>(value)) {
-                (Some(end), Ok(note)) => {
-                    bytes += note.bytes;
-                    notes.insert((note.at, feed, end), note.bytes);
-                }
-                _ => {
-                    damaged = Some(io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        "what a feed holds cannot be read",
-                    ))
-                }
-            }
-            damaged.is_none()
-        })?;
-    }
-    if let Some(error) = damaged {
-        return Err(error);
-    }
-    let oldest = now.minus_millis(u64::try_from(limits.age.as_millis()).unwrap_or(u64::MAX));
+    let age_ms = u64::try_from(limits.age.as_millis()).unwrap_or(u64::MAX);
     let (mut gone, mut below) = (0, BTreeMap::<FeedId, u64>::new());
-    for ((at, feed, end), length) in notes {
-        if at >= oldest && bytes - gone <= limits.bytes {
-            break;
+    let mut kept = BTreeMap::<TenantId, BTreeMap<(Timestamp, FeedId, u64), u64>>::new();
+    for feed in feeds(&*view, space)? {
+        let mut is_expired = true;
+        for (end, note) in batches(&*view, space, feed)? {
+            // Only a prefix of a feed can be removed.
+            is_expired &= steps.is_over(note.at, note.at.plus_millis(age_ms), now);
+            if is_expired {
+                gone += note.bytes;
+                below.insert(feed, end);
+            } else {
+                let of_tenant = kept.entry(feed.tenant).or_default();
+                of_tenant.insert((note.at, feed, end), note.bytes);
+            }
         }
-        gone += length;
-        below.insert(feed, end);
+    }
+    let sizes = kept.iter().map(|(tenant, batches)| (batches.values().sum(), *tenant));
+    let mut largest: BinaryHeap<(u64, TenantId)> = sizes.collect();
+    let mut total: u64 = largest.iter().map(|(bytes, _)| bytes).sum();
+    while total > limits.bytes {
+        let Some((bytes, tenant)) = largest.pop() else { break };
+        if let Some(((_, feed, end), length)) = kept.get_mut(&tenant).and_then(BTreeMap::pop_first) {
+            (gone, total) = (gone + length, total - length);
+            below.insert(feed, end);
+            largest.push((bytes - length, tenant));
+        }
     }
     let mut ops = Vec::new();
     for (feed, end) in below {
@@ -90,4 +90,16 @@ pub fn trim(shared: &GroupShared, now: Timestamp, limits: FeedLimits) -> io::Res
         shared.write(StateBatch { ops })?;
     }
     Ok(gone)
+}
+
+/// The stored batches of a feed, oldest first, each with the number after its last record.
+fn batches(view: &dyn StateView, space: Space, feed: FeedId) -> io::Result<Vec<(u64, BatchNote)>> {
+    let KeyRange { from, to } = space.feed_notes(feed);
+    let mut batches = Vec::new();
+    view.scan(&from, &to, &mut |key, value| {
+        batches.push(keys::parse_feed_note(key).zip(codec::decode::<BatchNote>(value).ok()));
+        true
+    })?;
+    let batches: Option<Vec<_>> = batches.into_iter().collect();
+    batches.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the index of a feed cannot be read"))
 }

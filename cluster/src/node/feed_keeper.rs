@@ -60,9 +60,13 @@ impl FeedKeeper {
         let age_ms = u64::try_from(limits.age.as_millis()).unwrap_or(u64::MAX);
         let restore = self.config.policy.get().rules.restore();
         let now = restore.retention_time(self.clock.now(), age_ms);
+        let steps = self.clock.steps();
         for group in self.peers.groups().into_iter().filter(|group| group.shared.has_feeds()) {
             let shared = group.shared.clone();
-            let trimmed = self.background.call(move || trimming::trim(&shared, now, limits)).await;
+            let trimmed = self
+                .background
+                .call(move || trimming::trim(&shared, (now, &steps), limits))
+                .await;
             match trimmed.and_then(|trimmed| trimmed) {
                 Ok(bytes) => metrics::counter!("holdfast_feed_trimmed_bytes_total").increment(bytes),
                 Err(error) => tracing::warn!(shard = %group.shard, %error, "old records of feeds are kept for now"),

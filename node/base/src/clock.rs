@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use actors::time::{Clock, Timestamp};
+use actors::time::{Clock, Steps, Timestamp};
 use rustix::time::{clock_gettime, ClockId};
 
 static CLUSTERS: OnceLock<Arc<dyn Clock>> = OnceLock::new();
@@ -16,6 +16,11 @@ pub fn go_by(cluster: Arc<dyn Clock>) {
 
 pub fn now() -> Timestamp {
     CLUSTERS.get().map_or_else(machines, |clock| clock.now())
+}
+
+/// The recorded corrections of that time. They do not count as elapsed time.
+pub fn steps() -> Steps {
+    CLUSTERS.get().map(|clock| clock.steps()).unwrap_or_default()
 }
 
 /// A clock before 1970 is broken, and gives the earliest time there is.

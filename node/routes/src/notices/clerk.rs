@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use actors::id::{NodeId, ShardId, TenantId};
 use actors::rules::{Book, Notice, Settled};
-use actors::time::Timestamp;
+use actors::time::{Steps, Timestamp};
 use cluster::api::{DeviceNotices, NoticePlace, NoticeQuery};
 use cluster::grid;
 use cluster::requests::alarms::ListNotices;
 use node_base::backend::Backend;
-use node_base::clock::now;
+use node_base::clock::{now, steps};
 use node_base::destinations::{Destination, Destinations};
 use tokio::sync::watch;
 use tokio::time::{sleep_until, Instant};
@@ -182,16 +182,9 @@ impl Desk {
 
     /// Gives up what nobody took for too long.
     async fn bury(&self, dues: Vec<Due>) -> Vec<Due> {
-        let now = now();
+        let (now, steps) = (now(), steps());
         let pause_end = self.backend.rules().restore().pause_end(now);
-        let is_old = |due: &Due| {
-            let patience = if due.owed.to.is_empty() {
-                CALL_PATIENCE_MS
-            } else {
-                PATIENCE_MS
-            };
-            due.owed.at.max(pause_end).plus_millis(patience) < now
-        };
+        let is_old = |due: &Due| has_timed_out(due, pause_end, now, &steps);
         let (old, fresh): (Vec<Due>, Vec<Due>) = dues.into_iter().partition(is_old);
         if !old.is_empty() {
             let why = "nobody took it for too long".to_owned();
@@ -258,6 +251,17 @@ fn parcels(mut dues: Vec<Due>, book: &Book, now: Timestamp) -> Vec<Parcel> {
     parcels
 }
 
+/// Whether a notification has been undelivered for too long. Clock corrections do not count, nor does the pause after
+/// a restore.
+fn has_timed_out(due: &Due, pause_end: Timestamp, now: Timestamp, steps: &Steps) -> bool {
+    let timeout_ms = match due.owed.to.is_empty() {
+        true => CALL_PATIENCE_MS,
+        false => PATIENCE_MS,
+    };
+    let since = due.owed.at.max(pause_end);
+    steps.is_over(since, since.plus_millis(timeout_ms), now)
+}
+
 fn is_quiet(notice: &Notice, now: Timestamp) -> bool {
     notice.quiet.as_ref().is_some_and(|quiet| quiet.is_open(now))
 }
@@ -310,6 +314,16 @@ pub mod tests {
                 merged: 0,
             },
         }
+    }
+
+    #[test]
+    fn a_clock_correction_does_not_time_a_notification_out() {
+        let (from, to) = (Timestamp(1_000), Timestamp(2 * PATIENCE_MS));
+        let mut steps = Steps::default();
+        assert!(has_timed_out(&due("hot", 1), Timestamp(0), to, &steps));
+        steps.push(actors::time::Step { from, to });
+        assert!(!has_timed_out(&due("hot", 1), Timestamp(0), to, &steps));
+        assert!(has_timed_out(&due("hot", 1), Timestamp(0), to.plus_millis(PATIENCE_MS), &steps));
     }
 
     /// One rule gathers for an hour, and another one of the same destination does not.
