@@ -182,14 +182,12 @@ fn client_certificates_are_asked_for_and_not_required() {
         let (code, said) = told(&holdfast(arguments));
         assert_eq!(code, 0, "{said}");
     }
-    expired(dir.path(), "expired", "/CN=lamp-1");
     let own = fs::read_to_string(dir.path().join("self.pem")).unwrap();
     fs::write(dir.path().join("many.pem"), own.repeat(9)).unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     for (certificate, key) in [
         ("self.pem", "self.key"),
         ("new/device-lamp-1.pem", "new/device-lamp-1.key"),
-        ("expired.pem", "expired.key"),
     ] {
         let scenario = format!("certificates:{}:{}", path(certificate), path(key));
         python::run(&cluster, "tls_device.py", &scenario);
@@ -215,8 +213,69 @@ fn client_certificates_are_asked_for_and_not_required() {
     cluster.assert_no_panic();
 }
 
+/// A thumbprint says which certificate a device has, and does not extend its validity period.
+#[test]
+fn a_device_certificate_counts_only_within_its_validity_period() {
+    let cluster = Cluster::up(1);
+    let (http, dir) = (cluster.http(1), tempfile::tempdir().unwrap());
+    let soon = Command::new("date")
+        .args(["-u", "-d", "+25 seconds", "+%Y%m%d%H%M%SZ"])
+        .output();
+    let soon = String::from_utf8(soon.unwrap().stdout).unwrap();
+    for (id, validity, was_valid, reason) in [
+        (
+            "expiring",
+            ("20200101000000Z", soon.trim()),
+            true,
+            "certificate-expired",
+        ),
+        (
+            "expired",
+            ("20200101000000Z", "20200201000000Z"),
+            false,
+            "certificate-expired",
+        ),
+        (
+            "early",
+            ("20900101000000Z", "20910101000000Z"),
+            false,
+            "certificate-not-yet-valid",
+        ),
+    ] {
+        self_signed(dir.path(), id, &format!("/CN={id}"), validity);
+        let (pem, key) = (format!("{id}.pem"), format!("{id}.key"));
+        let printed = openssl(&["x509", "-in", &pem, "-noout", "-fingerprint", "-sha256"], dir.path());
+        let printed = String::from_utf8(printed.stdout).unwrap();
+        let thumbprint = printed.trim().split_once('=').unwrap().1.replace(':', "");
+        let (path, json) = (format!("/api/v1/devices/{id}"), [("Content-Type", "application/json")]);
+        http.send("PUT", &path, &json, "{}").expect(201);
+        let credentials = serde_json::json!({"type": "thumbprints", "primary_thumbprint": thumbprint});
+        http.send("PUT", &format!("{path}/credentials"), &json, credentials.to_string())
+            .expect(200);
+        // It reconnects when it is disconnected, and exits when it is refused.
+        let mut subscriber = Command::new(tools::require("mosquitto_sub", "mosquitto-clients"));
+        subscriber
+            .args(["-h", "127.0.0.1", "-p", &cluster.node(1).mqtts.port().to_string()])
+            .args(["-d", "-W", "90", "-i", id, "-t", &format!("devices/{id}/#")])
+            .args(["--cert", &pem, "--key", &key, "--cafile"])
+            .arg(cluster.file().ca);
+        let (_, output) = told(&subscriber.current_dir(dir.path()).output().unwrap());
+        assert_eq!(output.contains("CONNACK (0)"), was_valid, "{id}: {output}");
+        assert!(output.contains("not authorised"), "{id}: {output}");
+        eventually("the audit log has the reason", || {
+            let records = http.get(&format!("/api/v1/audit?kind=refused&device={id}"));
+            records.expect(200).json().to_string().contains(reason).then_some(())
+        });
+    }
+    cluster.assert_no_panic();
+}
+
 /// A self-signed certificate whose time is over.
 fn expired(dir: &Path, name: &str, subject: &str) {
+    self_signed(dir, name, subject, ("20200101000000Z", "20200201000000Z"));
+}
+
+fn self_signed(dir: &Path, name: &str, subject: &str, (start, end): (&str, &str)) {
     let config =
         "[ca]\ndefault_ca = c\n[c]\ndatabase = index\nserial = serial\nnew_certs_dir = .\ndefault_md = sha256\n\
                   policy = p\nunique_subject = no\n[p]\ncommonName = supplied\n[san]\nsubjectAltName = IP:127.0.0.1\n";
@@ -228,7 +287,7 @@ fn expired(dir: &Path, name: &str, subject: &str) {
         format!("req -new -newkey rsa:2048 -nodes -keyout {key} -out {request} -subj {subject}"),
         format!(
             "ca -batch -config ca.conf -selfsign -keyfile {key} -in {request} -out {out} -notext -extensions san \
-             -startdate 20200101000000Z -enddate 20200201000000Z"
+             -startdate {start} -enddate {end}"
         ),
     ];
     for step in steps {

@@ -265,6 +265,13 @@ async fn open(
     })?;
     let refused = Why::refused(&identity.proof, now(), shared.policy.get().token_tolerance_secs);
     let tenant = identity.tenant;
+    // A certificate that is presented beside a password is not used, and its validity does not matter.
+    let certificate = certificate.filter(|_| matches!(identity.proof, Proof::Certificate { .. }));
+    if let Some(Err(why)) = certificate.as_ref().map(|it| it.check_validity(now())) {
+        note_refusal(shared, tenant, (&request.client_id, why), peer);
+        let entry = NoEntry::NotAuthorised;
+        return Err(No { entry, why: Some(why) });
+    }
     let noted = |entry| {
         let is_refusal = entry == NoEntry::NotAuthorised;
         if is_refusal {
@@ -316,7 +323,10 @@ async fn open(
             opened.mailbox.stop(Stop::Disabled);
         }
     }
-    let valid_for = identity.expires_at.map(|end| left(shared, end));
+    // A token lasts a little longer than it says, because the device's clock may differ.
+    let tolerance_ms = u64::from(shared.policy.get().token_tolerance_secs) * 1000;
+    let token_end = identity.expires_at.map(|end| end.plus_millis(tolerance_ms));
+    let valid_for = token_end.or(certificate.map(|it| it.validity.end)).map(left);
     Ok((opened, identity.dialect, valid_for))
 }
 
@@ -365,10 +375,9 @@ fn note_refusal(shared: &Shared, tenant: TenantId, (client_id, why): (&str, Why)
     denial.note(shared, tenant, peer.ip().to_canonical());
 }
 
-/// As the device saw it, a token lasts a little longer than it says.
-fn left(shared: &Shared, end: Timestamp) -> Duration {
-    let tolerance = u64::from(shared.policy.get().token_tolerance_secs) * 1000;
-    let left = end.plus_millis(tolerance).0.saturating_sub(now().0);
+/// The time until `end`.
+fn left(end: Timestamp) -> Duration {
+    let left = end.0.saturating_sub(now().0);
     // Longer than any process lives, and short enough to be added to a time.
     Duration::from_millis(left).min(Duration::from_secs(100 * 365 * 24 * 3600))
 }

@@ -98,7 +98,7 @@ pub fn hub(config: &NodeConfig) -> Hub {
 }
 
 /// Where devices register themselves: under the scopes of tenants, and that of the configuration.
-pub fn registrar(config: &NodeConfig, cluster: &Cluster) -> Arc<Registrar> {
+pub fn registrar(config: &NodeConfig, cluster: &Cluster, audit: Arc<Desk>) -> Arc<Registrar> {
     let azure = &config.azure;
     let own = azure.id_scope.clone().zip(azure.hub_hosts.first().cloned());
     let own = own.map(|(id, hub)| Scope {
@@ -107,12 +107,8 @@ pub fn registrar(config: &NodeConfig, cluster: &Cluster) -> Arc<Registrar> {
         hub,
     });
     let tolerance_secs = config.policy().token_tolerance_secs;
-    Arc::new(Registrar::new(
-        own,
-        Arc::new(KeyWrapping(cluster.clone())),
-        cluster.clock(),
-        tolerance_secs,
-    ))
+    let backend = Arc::new(KeyWrapping(cluster.clone()));
+    Arc::new(Registrar::new(own, backend, cluster.clock(), tolerance_secs).with_audit(audit))
 }
 
 /// Hands images of firmware out, by both doors.

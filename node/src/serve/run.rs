@@ -273,7 +273,7 @@ fn edges(
     let gates = Gates::new(config.cluster.shards);
     let desk = Desk::new();
     tokio::spawn(desk.clone().keep_writing(Arc::new(cluster.clone())));
-    let registrar = Some(edges::registrar(config, cluster));
+    let registrar = Some(edges::registrar(config, cluster, desk.clone()));
     let doors = Doors {
         tls,
         registrar: registrar.clone(),

@@ -1,6 +1,7 @@
 //! Authenticates a CONNECT as far as a node can alone; the actor of the device checks the proof.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 
 use actors::device::{Key, Proof, KEY_BYTES_MAX};
 use actors::id::{DeviceId, TenantId};
@@ -13,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::tenant::{self, ClaimedTenant, Dialled};
 use super::{azure, sas, Dialect, Hub, Why};
-use crate::tls::{Authority, IssuedFor};
+use crate::tls::{Authority, Facts, IssuedFor};
 
 /// How much is asked of devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,17 +42,37 @@ pub struct Certificate {
     pub sha256: [u8; 32],
     /// The device for which an authority of the cluster issued it, if one did and it is valid now.
     pub issued_for: Option<IssuedFor>,
+    /// The validity period. Empty if it cannot be read.
+    pub validity: Range<Timestamp>,
 }
 
 impl Certificate {
     /// The first of a chain; `None` without one.
     pub fn of(chain: &[CertificateDer<'static>], authority: &Authority) -> Option<Self> {
         let der = chain.first()?;
+        let at = |secs: i64| Timestamp(u64::try_from(secs).unwrap_or(0).saturating_mul(1000));
+        // notAfter includes its last second (RFC 5280, 4.1.2.5).
+        let validity = Facts::read(der).map(|facts| at(facts.not_before)..at(facts.not_after.saturating_add(1)));
         Some(Self {
+            validity: validity.unwrap_or_default(),
             sha1: Sha1::digest(der).into(),
             sha256: Sha256::digest(der).into(),
             issued_for: authority.issued_for(chain),
         })
+    }
+
+    /// Checks the validity period, which applies however the certificate is trusted: by an authority or by thumbprint.
+    ///
+    /// # Errors
+    /// The certificate has expired or is not valid yet.
+    pub fn check_validity(&self, now: Timestamp) -> Result<(), Why> {
+        if now >= self.validity.end {
+            Err(Why::CertificateExpired)
+        } else if now < self.validity.start {
+            Err(Why::CertificateNotYetValid)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -369,6 +390,7 @@ mod tests {
         let certificate = |issued_for: Option<&str>| Certificate {
             sha1: [1; 20],
             sha256: [2; 32],
+            validity: Timestamp(0)..Timestamp(1),
             issued_for: issued_for.map(|device| IssuedFor {
                 tenant: None,
                 device: device.to_owned(),
@@ -474,6 +496,7 @@ mod tests {
             let certificate = Certificate {
                 sha1: [1; 20],
                 sha256: [2; 32],
+                validity: Timestamp(0)..Timestamp(1),
                 issued_for: Some(IssuedFor {
                     tenant: issued.map(str::to_owned),
                     device: "lamp".into(),

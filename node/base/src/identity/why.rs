@@ -21,6 +21,10 @@ pub enum Why {
     OpenWire,
     /// The token has ended, by this node's clock; whether its key is right does not matter any more.
     Ended,
+    /// The client certificate's validity period is over.
+    CertificateExpired,
+    /// The client certificate's validity period has not begun.
+    CertificateNotYetValid,
     /// Nothing that is presented proves who it is, or there is nobody of that name, or it is disabled.
     NotProven,
 }
@@ -44,6 +48,8 @@ impl Why {
             Self::OtherToken => "token-of-another",
             Self::OpenWire => "key-in-the-clear",
             Self::Ended => "token-ended",
+            Self::CertificateExpired => "certificate-expired",
+            Self::CertificateNotYetValid => "certificate-not-yet-valid",
             Self::NotProven => "not-proven",
         }
     }
@@ -59,6 +65,8 @@ impl fmt::Display for Why {
             Self::OtherToken => "its token is for another device or host",
             Self::OpenWire => "it sent its key as it is, and not over TLS",
             Self::Ended => "its token has ended: is the device's clock right?",
+            Self::CertificateExpired => "its certificate has expired",
+            Self::CertificateNotYetValid => "its certificate is not valid yet: is the issuer's clock right?",
             Self::NotProven => "no such device, or it is disabled, or its key or certificate is not the right one",
         })
     }

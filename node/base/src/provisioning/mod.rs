@@ -21,12 +21,14 @@ use actors::device::{
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::CallError;
 use actors::time::{Clock, Timestamp};
+use cluster::audit::Kind;
 use cluster::catalog::{EnrollmentGroup, Reprovision, Tenant, Tenants};
 use rustls::pki_types::CertificateDer;
 use serde_json::{json, Value};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
+use crate::audit::{Desk, Told};
 use crate::backend::Backend;
 use crate::identity::{sas, Certificate, Why};
 use crate::tls::{vouched_for, Authority};
@@ -56,6 +58,8 @@ pub struct Registrar {
     attempts: Attempts,
     clock: Arc<dyn Clock>,
     tolerance_secs: u32,
+    /// Receives the audit records of refused certificates.
+    audit: Arc<Desk>,
 }
 
 impl std::fmt::Debug for Registrar {
@@ -183,7 +187,14 @@ impl Registrar {
             attempts: Attempts::default(),
             clock,
             tolerance_secs,
+            audit: Desk::new(),
         }
+    }
+
+    /// Writes refused certificates to this audit buffer.
+    #[must_use]
+    pub fn with_audit(self, audit: Arc<Desk>) -> Self {
+        Self { audit, ..self }
     }
 
     /// The scope of this id: a tenant's, or the configuration's. `None`: nobody registers under it.
@@ -237,6 +248,7 @@ impl Registrar {
         }
         let device = registrant.device()?;
         let now = self.clock.now();
+        self.check_certificate(registrant, &device, now)?;
         let until = Instant::now() + DEADLINE;
         match self.known(&device, until).await? {
             Some(credentials) => {
@@ -248,6 +260,35 @@ impl Registrar {
             }
             None => self.first(registrant, &device, (now, until)).await,
         }
+    }
+
+    /// Checked for each request, because a connection can outlive its certificate.
+    fn check_certificate(
+        &self,
+        registrant: &Registrant,
+        device: &DeviceKey,
+        now: Timestamp,
+    ) -> Result<(), Unregistered> {
+        let certificate = Certificate::of(&registrant.chain, &Authority::default());
+        let Some(Err(why)) = certificate.map(|certificate| certificate.check_validity(now)) else {
+            return Ok(());
+        };
+        tracing::debug!(registration = registrant.id, %why, "registration refused");
+        let (from, protocol) = &registrant.came;
+        let by = By {
+            who: "nobody".into(),
+            from: from.clone(),
+            node: self.backend.node(),
+            what: (*protocol).to_owned(),
+            ..By::default()
+        };
+        let record = Told {
+            object: format!("device {}", device.device),
+            after: bounded_text(&json!({ "refused": "not-authorised", "why": why.name() })),
+            ..Told::default()
+        };
+        self.audit.note((device.tenant, Kind::Refused), by, record, now);
+        Err(Unregistered::CertificateNotValid)
     }
 
     /// What the device must prove already; `None`: there is no such device, or nobody gave it anything

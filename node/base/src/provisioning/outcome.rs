@@ -29,6 +29,8 @@ pub enum Unregistered {
     /// No group and no device has the key that was used. One word for all, so that nobody learns
     /// which ids there are.
     NotProven,
+    /// The client certificate has expired or is not valid yet.
+    CertificateNotValid,
     Disabled,
     TooMany,
     /// Its tenant has as many devices as it may.
@@ -71,7 +73,7 @@ impl Unregistered {
     pub fn status(self) -> u16 {
         match self {
             Self::BadId => 400,
-            Self::NotProven => 401,
+            Self::NotProven | Self::CertificateNotValid => 401,
             Self::Disabled => 403,
             Self::TooMany | Self::Full => 429,
             Self::NotNow => 503,
@@ -87,6 +89,7 @@ impl Unregistered {
         let (code, message) = match self {
             Self::BadId => (400_004, "the registration id is not lawful"),
             Self::NotProven => (401_002, "the registration could not be proven"),
+            Self::CertificateNotValid => (401_002, "the certificate has expired or is not valid yet"),
             Self::Disabled => (403_003, "the device is disabled"),
             Self::TooMany => (429_001, "too many registrations at once; try again"),
             Self::Full => (429_002, "the tenant has as many devices as its quota allows"),

@@ -322,6 +322,38 @@ async fn an_authority_takes_over_no_device_that_has_other_thumbprints() {
     assert_eq!(told, Err(Unregistered::NotProven));
 }
 
+/// Also when the device is known by the thumbprint of that very certificate.
+#[actix_web::test]
+async fn a_certificate_outside_its_validity_period_does_not_register() {
+    let (ours, day) = (ca("ours"), Duration::from_secs(86_400));
+    let device = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp-1").unwrap());
+    let refused = Err(Unregistered::CertificateNotValid);
+    for (start, expected) in [
+        (SystemTime::now() - 3 * day, refused),
+        (SystemTime::now() - day, Ok(())),
+        (SystemTime::now() + day, refused),
+    ] {
+        let issued = ours.issue(Whom::Device("lamp-1"), Validity { start, life: 2 * day });
+        let chain = [der(&issued.unwrap().certificate_pem)];
+        let certificate = node_base::identity::Certificate::of(&chain, &tls::Authority::default()).unwrap();
+        let put = Command::PutDevice {
+            status: Status::Enabled,
+            condition: Precondition::Absent,
+            gateway: None,
+            credentials: Some(Box::new(Credentials::Thumbprints {
+                primary: Some(Thumbprint(certificate.sha256.to_vec())),
+                secondary: None,
+            })),
+        };
+        let (fake, registrar) = registrar(group());
+        fake.run(&device, &put).unwrap();
+        let registrant = Registrant::new(scope(), "lamp-1", "", &chain).unwrap();
+        for attempt in [Attempt::Register, Attempt::Look] {
+            assert_eq!(registrar.register(&registrant, attempt).await.map(drop), expected);
+        }
+    }
+}
+
 #[actix_web::test]
 async fn groups_are_made_with_keys_or_authorities() {
     let edge = edge_with_group();
