@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use rmqtt_codec::v5::ConnectAckReason;
 use tokio::sync::mpsc;
 
 use crate::address::Part;
@@ -71,6 +72,18 @@ impl Device {
 
 fn gone() -> Error {
     Error::new("amqp:unauthorized-access", "show a token of the device at $cbs first")
+}
+
+/// Status code and error condition of a refusal that says nothing about the device's credentials. Azure's SDKs retry
+/// after these, and give up after an authentication error.
+fn retryable(refusal: ConnectAckReason) -> Option<(i32, &'static str)> {
+    match refusal {
+        ConnectAckReason::QuotaExceeded => Some((429, "com.microsoft:device-container-throttled")),
+        ConnectAckReason::ServerUnavailable | ConnectAckReason::UseAnotherServer => {
+            Some((503, "com.microsoft:server-busy"))
+        }
+        _ => None,
+    }
 }
 
 fn refused(why: impl Into<String>) -> Error {
@@ -264,7 +277,7 @@ impl Client {
                 }
             }
             Told::Arrived { topic, body, packet } => self.arrived(&device, (&topic, body), packet),
-            Told::Gone(why) => self.device_gone(&device, &why),
+            Told::Gone(why, refusal) => self.device_gone(&device, &why, refusal),
         }
     }
 
@@ -376,18 +389,22 @@ impl Client {
         }
     }
 
-    fn device_gone(&mut self, device: &str, why: &str) {
+    fn device_gone(&mut self, device: &str, why: &str, refusal: Option<ConnectAckReason>) {
         let was_open = self.devices.get(device).is_some_and(|known| known.is_open);
-        if !was_open {
+        let retryable = refusal.and_then(retryable);
+        if !was_open && retryable.is_none() {
             self.note_refusal();
         }
-        self.answer_questions(device, 401, why);
+        self.answer_questions(device, retryable.map_or(401, |(status, _)| status), why);
         let Some(known) = self.devices.remove(device) else {
             return;
         };
         for waiting in known.waiting.into_values() {
             match waiting {
-                Waiting::Attach(channel, attach, _) => self.found(channel, &attach, Err(gone())),
+                Waiting::Attach(channel, attach, _) => {
+                    let error = retryable.map_or_else(gone, |(_, condition)| Error::new(condition, why));
+                    self.found(channel, &attach, Err(error));
+                }
                 // Its link ends below.
                 Waiting::Nothing | Waiting::Done(..) | Waiting::Notifications(..) => {}
             }
@@ -398,7 +415,7 @@ impl Client {
         let condition = if was_open {
             "amqp:connection:forced"
         } else {
-            "amqp:unauthorized-access"
+            retryable.map_or("amqp:unauthorized-access", |(_, condition)| condition)
         };
         for at in own {
             self.end_link(at, Error::new(condition, why));

@@ -90,8 +90,8 @@ pub enum Told {
         body: Vec<u8>,
         packet: u16,
     },
-    /// There will be nothing more, and why.
-    Gone(String),
+    /// There will be nothing more, and why; with the gateway's reason code if it refused the sign-in.
+    Gone(String, Option<v5::ConnectAckReason>),
 }
 
 /// Serves one device until either side has enough.
@@ -105,12 +105,13 @@ pub async fn run(way: Way, login: Login, asks: mpsc::UnboundedReceiver<Ask>, tel
         filters: BTreeSet::new(),
         arrived: BTreeSet::new(),
         last_id: 0,
+        refusal: None,
     };
     let why = match device.serve().await {
         Ok(why) => why,
         Err(error) => error.to_string(),
     };
-    (device.tell)(Told::Gone(why));
+    (device.tell)(Told::Gone(why, device.refusal));
 }
 
 struct Device<T> {
@@ -124,6 +125,7 @@ struct Device<T> {
     /// Packets that the device has, and has not acknowledged.
     arrived: BTreeSet<u16>,
     last_id: u16,
+    refusal: Option<v5::ConnectAckReason>,
 }
 
 enum Next {
@@ -139,7 +141,10 @@ impl<T: Fn(Told)> Device<T> {
             let mut link = self.connect(is_first).await?;
             let ack = match timeout(SIGN_IN, link.signed_in()).await?? {
                 Ok(ack) => ack,
-                Err(why) => return Ok(why),
+                Err((reason, why)) => {
+                    self.refusal = Some(reason);
+                    return Ok(why);
+                }
             };
             if is_first {
                 (self.tell)(Told::Open);
@@ -384,14 +389,20 @@ impl Link {
     }
 
     /// `Err`: nobody is let in, and why.
-    async fn signed_in(&mut self) -> io::Result<Result<v5::ConnectAck, String>> {
+    async fn signed_in(&mut self) -> io::Result<Result<v5::ConnectAck, (v5::ConnectAckReason, String)>> {
         match next(&mut self.read, &mut self.codec, &mut self.received).await? {
             Some(Packet::ConnectAck(ack)) if ack.reason_code == v5::ConnectAckReason::Success => Ok(Ok(*ack)),
             Some(Packet::ConnectAck(ack)) => {
                 let code = format!("{:?}", ack.reason_code);
-                Ok(Err(ack.reason_string.map_or(code, |text| text.to_string())))
+                Ok(Err((
+                    ack.reason_code,
+                    ack.reason_string.map_or(code, |text| text.to_string()),
+                )))
             }
-            _ => Ok(Err("the gateway takes no more devices".to_owned())),
+            _ => Ok(Err((
+                v5::ConnectAckReason::QuotaExceeded,
+                "the gateway takes no more devices".to_owned(),
+            ))),
         }
     }
 }
