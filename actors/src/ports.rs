@@ -49,6 +49,11 @@ pub trait Store {
     /// # Errors
     /// The disk failed or holds corrupt bytes; the shard host stops.
     fn load(&self, key: &DeviceKey) -> io::Result<DeviceState>;
+
+    /// The committed counters of the tenant's purged devices; `None` if there are none.
+    fn version_floor(&self, _tenant: crate::id::TenantId) -> Option<crate::device::VersionFloor> {
+        None
+    }
 }
 
 /// A note to the gateway that holds a device's connection. Volatile.

@@ -458,6 +458,8 @@ macro_rules! kinds {
         fn kind(event: &Event) -> &'static str {
             match event {
                 $(Event::$kind { .. } => stringify!($kind),)*
+                // They need the actor, and are tested with it in `shell/tests/tombstones.rs`.
+                Event::TombstonePurged | Event::VersionsInherited(_) => unreachable!("no story purges"),
             }
         }
     };

@@ -5,6 +5,7 @@
 
 mod definitions;
 mod enrollments;
+mod fair_share;
 mod images;
 mod jobs;
 mod nodes;
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 
 pub use definitions::DefinitionChanged;
 pub use enrollments::{DropEnrollment, EnrollmentDropped, Enrollments, PutEnrollment, ReadEnrollments};
+pub use fair_share::check_image_share;
 pub use images::ImageChanged;
 pub use jobs::{CreateJob, JobCreated, JobSteered, PutConfiguration, SteerJob, Steering};
 pub use nodes::{lacks_majority, Admitted, Newcomer, Rebalance, Rebalancing, Remove, Removing};
@@ -192,6 +194,8 @@ pub struct Admin {
     /// Chance for tokens.
     pub nonces: Nonces,
     pub policy: LivePolicy,
+    /// Held from the check of a tenant's share until the change is applied, so that concurrent requests cannot exceed it.
+    pub share_lock: Arc<tokio::sync::Mutex<()>>,
     /// Who asks; what is changed for nobody is not audited.
     pub by: Option<By>,
 }
@@ -243,7 +247,15 @@ impl Admin {
     pub async fn answer(&self, ask: AdminAsk) -> Result<Result<AdminDone, Denied>, CallError> {
         // Decides on nothing that is out of date.
         self.up_to_date().await?;
-        match ask.decide(self).await {
+        let decided = async {
+            if !ask.uses_shared_limit() {
+                return ask.decide(self).await;
+            }
+            let _exclusive = self.share_lock.lock().await;
+            ask.check_share(self)?;
+            ask.decide(self).await
+        };
+        match decided.await {
             Ok(done) => Ok(Ok(done)),
             Err(AdminError::Denied(denied)) => Ok(Err(denied)),
             Err(AdminError::Call(error)) => Err(error),

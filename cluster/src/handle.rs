@@ -79,10 +79,9 @@ impl Cluster {
         clock: Arc<dyn Clock>,
         downlinks: Arc<dyn DownlinkSink>,
     ) -> Result<Self, StartError> {
-        Ok(Self {
-            running: Arc::new(start(config, clock, downlinks).await?),
-            methods: Arc::default(),
-        })
+        let running = Arc::new(start(config, clock, downlinks).await?);
+        let methods = Arc::new(methods::Budget::new(&running.tenants));
+        Ok(Self { running, methods })
     }
 
     /// This run of this node, as sessions record it.

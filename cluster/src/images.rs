@@ -18,7 +18,7 @@ use crate::disk::DiskGuard;
 use crate::storage::images::{ImageFiles, Part};
 
 /// Images that are sent to this node at the same time.
-const UPLOADS_MAX: usize = 4;
+pub const UPLOADS_MAX: usize = 4;
 /// What is written at once.
 const BLOCK_BYTES: usize = 1 << 20;
 /// Others go first.

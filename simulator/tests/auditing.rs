@@ -32,6 +32,7 @@ impl Source for Memory {
         Ok(known.map(|_| Registration {
             first_seq: self.removed + 1,
             created_us: 0,
+            etag: 0,
         }))
     }
 
@@ -659,6 +660,7 @@ impl Source for Long {
         Ok(Some(Registration {
             first_seq: 1,
             created_us: 0,
+            etag: 0,
         }))
     }
 
@@ -706,6 +708,7 @@ impl Source for Endless {
         Ok(Some(Registration {
             first_seq: 1,
             created_us: 0,
+            etag: 0,
         }))
     }
 

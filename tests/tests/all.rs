@@ -60,6 +60,7 @@ mod operator_jobs;
 mod operator_quotas;
 mod operator_restore;
 mod operator_resume;
+mod operator_shared_limits;
 mod operator_tenants;
 mod operator_tokens;
 mod operator_tools;

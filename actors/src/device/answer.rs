@@ -251,6 +251,7 @@ pub fn answer(id: &DeviceId, before: &DeviceState, after: &DeviceState, command:
         | Command::TrimTelemetry { .. }
         | Command::NoteEnrollment { .. }
         | Command::Rules(_)
+        | Command::PurgeTombstone
         | Command::Audited { .. } => Answer::Done,
     }
 }

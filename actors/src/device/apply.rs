@@ -99,6 +99,16 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
         Event::RuleMoved(moved) => change_rules(state, |tracks| tracks.apply(moved)),
         Event::AlarmChanged(changed) => change_rules(state, |tracks| tracks.apply_alarm(changed)),
         Event::NoticesSettled(settled) => change_rules(state, |tracks| tracks.settle(settled, at)),
+        Event::TombstonePurged => {
+            require(state.is_tombstone(), "the device is no tombstone")?;
+            *state = DeviceState::default();
+            return Ok(());
+        }
+        Event::VersionsInherited(floor) => {
+            require(state.version == 0, "the device has versions of its own")?;
+            *state = floor.state();
+            return Ok(());
+        }
     }
     state.version = version;
     Ok(())

@@ -150,6 +150,9 @@ pub enum Command {
     ReadShares,
     /// From [`crate::level::Level::RULES`] on.
     Rules(RuleAsk),
+    /// Removes the tombstone of a deleted device, unless it is still needed. From
+    /// [`crate::level::Level::TOMBSTONE_PURGE`] on.
+    PurgeTombstone,
 }
 
 impl Command {

@@ -119,6 +119,10 @@ impl DecisionContext<'_> {
             }
             Command::Share(ask) => self.answer_share(ask),
             Command::Rules(ask) => rules::decide(ask, (self.key, self.state), self.policy, self.now),
+            Command::PurgeTombstone => {
+                let is_purgeable = self.state.is_purgeable(self.key.tenant, self.policy, self.now);
+                Ok(Vec::from_iter(is_purgeable.then_some(Event::TombstonePurged)))
+            }
         }
     }
 }

@@ -5,13 +5,14 @@ use serde::{Deserialize, Serialize};
 use super::credentials::{Credentials, Proven};
 use super::jobs::{Held, Share};
 use super::messages::{Message, Outcome};
-use super::{CloseCause, Refusal, Section, Status, Subscription, Telemetry, Will};
+use super::{CloseCause, Refusal, Section, Status, Subscription, Telemetry, VersionFloor, Will};
 use crate::audit::Audited;
 use crate::id::{DeviceId, Gateway};
 use crate::rules::{AlarmChanged, Settled, TrackMoved};
 use crate::time::Timestamp;
 
-/// A decided fact. Each one but `Audited` raises the device's version by exactly 1.
+/// A decided fact. Each one raises the device's version by exactly 1, except `Audited`, `TombstonePurged` and
+/// `VersionsInherited`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// Also brings back a deleted device: telemetry starts again at seq 1, all versions and the session
@@ -141,6 +142,11 @@ pub enum Event {
     AlarmChanged(Box<AlarmChanged>),
     /// What became of notices about alarms.
     NoticesSettled(Settled),
+    /// Resets a tombstone to the default state, which has no rows. Always alone in its item, like the next. From
+    /// [`crate::level::Level::TOMBSTONE_PURGE`] on.
+    TombstonePurged,
+    /// A device without rows starts at the counters of purged devices.
+    VersionsInherited(Box<VersionFloor>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

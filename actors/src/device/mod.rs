@@ -15,6 +15,7 @@ mod messages;
 mod refusal;
 mod restored;
 mod state;
+mod tombstone;
 mod travel;
 mod twin;
 mod window;
@@ -43,6 +44,7 @@ pub use restored::{after_restore, next_era, TWIN_VERSIONS_SKIPPED};
 pub use state::{
     DeviceState, Due, Enrolled, Registration, SectionState, Session, Status, TelemetryHead, Twin, REFUSALS_KEPT,
 };
+pub use tombstone::VersionFloor;
 pub use travel::{AnswerMore, CommandMore};
 pub(crate) use twin::MODEL;
 pub use twin::{check_section_write, desired_patch_json, told_section};

@@ -13,7 +13,7 @@ use actix::{Actor, Addr, Context, Handler, Message};
 use super::downlink::downlinks;
 use super::live_policy::LivePolicy;
 use super::spawn::{DeviceTask, Spawn};
-use crate::device::{answer, apply, decide, Answer, Command, DeviceState, Event, Policy, Refusal};
+use crate::device::{answer, apply, decide, Answer, Command, DeviceState, Event, Policy, Refusal, VersionFloor};
 use crate::id::DeviceKey;
 use crate::ports::{Downlink, Journal, ReplyTo, Submission, Ticket};
 use crate::rules::{self, Memo, RuleAsk, Rules as Watched};
@@ -105,6 +105,8 @@ impl Message for QueuedCommand {
 pub struct DeviceActor {
     /// The committed state plus everything submitted since.
     head: DeviceState,
+    /// Set while the device has no rows and `head` only holds this floor: the first write commits it.
+    floor: Option<Box<VersionFloor>>,
     memo: Memo,
     slot: Rc<DeviceSlot>,
     shared: Rc<HostShared>,
@@ -115,9 +117,10 @@ impl Actor for DeviceActor {
 }
 
 impl DeviceActor {
-    /// Starts the actor of the device in `slot`, whose committed state is `head`.
+    /// Starts the actor of the device in `slot`, whose committed state is `head`. A device without rows starts at
+    /// `floor`.
     pub(super) fn start(
-        (slot, head): (Rc<DeviceSlot>, DeviceState),
+        (slot, head, floor): (Rc<DeviceSlot>, DeviceState, Option<VersionFloor>),
         shared: Rc<HostShared>,
         mailbox_max: usize,
         spawn: &Spawn,
@@ -125,7 +128,8 @@ impl DeviceActor {
         let mut context = Context::new();
         context.set_mailbox_capacity(mailbox_max);
         let actor = Self {
-            head,
+            head: floor.map_or(head, |floor| floor.state()),
+            floor: floor.map(Box::new),
             memo: Memo::default(),
             slot,
             shared,
@@ -144,6 +148,9 @@ impl DeviceActor {
         policy.steps = rules.clock.steps();
         let decided = (rules.decide)(&self.slot.key, &self.head, &queued.command, &policy, at);
         let (events, outcome, downlinks) = match decided {
+            Ok(events) if matches!(events[..], [Event::TombstonePurged]) => {
+                return self.purge(queued.reply, at);
+            }
             Ok(mut events) => {
                 let (answer, mut downlinks) = self.advance(&queued.command, &events, at);
                 self.go_by_rules(&queued.command, (&mut events, &mut downlinks), &policy, at);
@@ -151,6 +158,9 @@ impl DeviceActor {
             }
             Err(refusal) => (Vec::new(), Err(refusal), Vec::new()),
         };
+        if let Some(floor) = self.floor.take_if(|_| !events.is_empty()) {
+            self.submit_alone(0, Some(Event::VersionsInherited(floor)), ReplyTo::nobody(), at);
+        }
         let ticket = self.shared.journal.submit(Submission {
             key: self.slot.key.clone(),
             prev_version,
@@ -159,6 +169,28 @@ impl DeviceActor {
             outcome,
             reply: queued.reply,
             downlinks,
+        });
+        self.slot.last_ticket.set(ticket);
+    }
+
+    /// Removes the device's rows, if it has any. Its counters stay in `head`, in case the id is registered again
+    /// before this actor stops.
+    fn purge(&mut self, reply: ReplyTo, at: Timestamp) {
+        let event = self.floor.is_none().then_some(Event::TombstonePurged);
+        self.submit_alone(self.head.version, event, reply, at);
+        let floor = VersionFloor::of(&self.head);
+        (self.head, self.floor) = (floor.state(), Some(Box::new(floor)));
+    }
+
+    fn submit_alone(&self, prev_version: u64, event: Option<Event>, reply: ReplyTo, at: Timestamp) {
+        let ticket = self.shared.journal.submit(Submission {
+            key: self.slot.key.clone(),
+            prev_version,
+            at,
+            events: Vec::from_iter(event),
+            outcome: Ok(Answer::Done),
+            reply,
+            downlinks: Vec::new(),
         });
         self.slot.last_ticket.set(ticket);
     }

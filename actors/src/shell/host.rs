@@ -269,7 +269,15 @@ impl ShardHost {
         let is_unregistered = head.registration.is_none();
         let slot = Rc::new(DeviceSlot::new(key.clone(), self.now_ms));
         let shared = Rc::clone(&self.shared);
-        let addr = DeviceActor::start((Rc::clone(&slot), head), shared, self.limits.mailbox_max, &self.spawn);
+        let floor = (head.version == 0)
+            .then(|| self.store.version_floor(key.tenant))
+            .flatten();
+        let addr = DeviceActor::start(
+            (Rc::clone(&slot), head, floor),
+            shared,
+            self.limits.mailbox_max,
+            &self.spawn,
+        );
         self.counts.activations += 1;
         self.idle.insert(Rc::clone(&slot));
         if is_unregistered {

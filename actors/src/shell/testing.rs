@@ -31,6 +31,8 @@ pub struct Ledger {
     settled: Cell<u64>,
     pending: RefCell<VecDeque<Submission>>,
     states: RefCell<BTreeMap<DeviceKey, DeviceState>>,
+    /// One for all tenants.
+    floor: Cell<Option<crate::device::VersionFloor>>,
     /// Committed events in order, with their device.
     events: RefCell<Vec<(DeviceKey, Event)>>,
     downlinks: RefCell<Vec<Downlink>>,
@@ -128,6 +130,11 @@ impl Ledger {
             return false;
         }
         for event in &item.events {
+            if *event == Event::TombstonePurged {
+                let mut floor = self.floor.get().unwrap_or_default();
+                floor.raise(&crate::device::VersionFloor::of(state));
+                self.floor.set(Some(floor));
+            }
             apply(state, event, item.at).expect("decided events fit the version they were decided for");
             self.events.borrow_mut().push((item.key.clone(), event.clone()));
         }
@@ -157,6 +164,10 @@ impl Store for Ledger {
         }
         self.loads.set(self.loads.get() + 1);
         Ok(self.state(key))
+    }
+
+    fn version_floor(&self, _tenant: crate::id::TenantId) -> Option<crate::device::VersionFloor> {
+        self.floor.get()
     }
 }
 

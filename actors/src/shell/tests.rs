@@ -8,6 +8,7 @@ mod mix;
 mod order;
 mod panics;
 mod supervisor;
+mod tombstones;
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};

@@ -59,9 +59,9 @@ pub struct Tenant {
 pub struct Quota {
     /// Registered devices.
     pub devices: Option<u64>,
-    /// MQTT connections of devices.
+    /// MQTT and AMQP connections of devices.
     pub connections: Option<u64>,
-    /// Messages that devices send, over MQTT and HTTP.
+    /// Messages that devices send, over MQTT, AMQP and HTTP.
     pub messages_per_sec: Option<u64>,
 }
 

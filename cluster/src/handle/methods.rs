@@ -5,19 +5,22 @@
 //! be tried again while there is time; what may have reached it is never sent twice.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actors::audit::By;
 use actors::device::{Answer, Command, Connection, Refusal, Status};
-use actors::id::DeviceKey;
+use actors::id::{DeviceKey, TenantId};
 use actors::ports::{CallError, Reply};
 use actors::wire::codec;
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::Cluster;
 use crate::api::{MethodCall, MethodError, MethodReply, MethodResult};
+use crate::catalog::Tenants;
+use crate::quota::{TenantPermit, TenantPool};
 use crate::router::protocol::KIND_METHOD;
 use crate::transport::{Class, SendError};
 
@@ -35,23 +38,42 @@ const RETRY_PATIENCE: Duration = Duration::from_secs(2);
 const GRACE: Duration = Duration::from_millis(200);
 
 /// What this node's calls may take.
-#[derive(Default)]
 pub struct Budget {
     calls: AtomicUsize,
     bytes: AtomicUsize,
+    call_shares: Arc<TenantPool>,
+    byte_shares: Arc<TenantPool>,
 }
 
 /// Gives back what a call took, however it ends.
 struct Permit<'b> {
     budget: &'b Budget,
     bytes: usize,
+    _shares: [TenantPermit; 2],
 }
 
 impl Budget {
-    fn admit(&self, bytes: usize) -> Option<Permit<'_>> {
+    pub fn new(tenants: &watch::Receiver<Arc<Tenants>>) -> Self {
+        Self {
+            calls: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            call_shares: TenantPool::new(METHOD_CALLS_MAX, tenants.clone()),
+            byte_shares: TenantPool::new(METHOD_CALL_BYTES_MAX, tenants.clone()),
+        }
+    }
+
+    fn admit(&self, tenant: TenantId, bytes: usize) -> Option<Permit<'_>> {
+        let _shares = [
+            self.call_shares.try_acquire(tenant, 1)?,
+            self.byte_shares.try_acquire(tenant, bytes)?,
+        ];
         let calls = self.calls.fetch_add(1, Ordering::Relaxed);
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let permit = Permit { budget: self, bytes };
+        let permit = Permit {
+            budget: self,
+            bytes,
+            _shares,
+        };
         (calls < METHOD_CALLS_MAX && before + bytes <= METHOD_CALL_BYTES_MAX).then_some(permit)
     }
 }
@@ -101,7 +123,7 @@ impl Cluster {
         mut look: Command,
         end: Instant,
     ) -> MethodResult {
-        let permit = self.methods.admit(payload.len());
+        let permit = self.methods.admit(device.tenant, payload.len());
         let _permit = permit.ok_or_else(|| MethodError::Overloaded {
             what: "method calls of this node".into(),
         })?;
@@ -190,13 +212,15 @@ mod tests {
 
     #[test]
     fn calls_and_their_bytes_are_bounded_and_given_back() {
-        let budget = Budget::default();
-        let all: Vec<_> = (0..METHOD_CALLS_MAX).map(|_| budget.admit(1).unwrap()).collect();
-        assert!(budget.admit(1).is_none());
+        let budget = Budget::new(&watch::channel(Arc::default()).1);
+        let all: Vec<_> = (0..METHOD_CALLS_MAX)
+            .map(|_| budget.admit(TenantId::DEFAULT, 1).unwrap())
+            .collect();
+        assert!(budget.admit(TenantId::DEFAULT, 1).is_none());
         drop(all);
-        let large = budget.admit(METHOD_CALL_BYTES_MAX).unwrap();
-        assert!(budget.admit(1).is_none());
+        let large = budget.admit(TenantId::DEFAULT, METHOD_CALL_BYTES_MAX).unwrap();
+        assert!(budget.admit(TenantId::DEFAULT, 1).is_none());
         drop(large);
-        assert!(budget.admit(1).is_some());
+        assert!(budget.admit(TenantId::DEFAULT, 1).is_some());
     }
 }

@@ -30,3 +30,4 @@ mod stagger;
 pub mod stale_data;
 mod stall;
 pub mod start;
+mod tombstone_purger;

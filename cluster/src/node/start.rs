@@ -30,6 +30,7 @@ use super::replicas::{run_on, Replicas};
 use super::scrub::Scrub;
 use super::slow_links::SlowLinks;
 use super::stagger::own_limit;
+use super::tombstone_purger::TombstonePurger;
 use crate::address::Address;
 use crate::admin::Admin;
 use crate::api::{DownlinkSink, StartError};
@@ -303,6 +304,7 @@ pub async fn start(
         clock: clock.clone(),
         nonces,
         policy: config.policy.clone(),
+        share_lock: Arc::default(),
         by: None,
     };
     let _ = service.admin.set(admin);
@@ -377,6 +379,10 @@ pub async fn start(
         background: background.clone(),
         disk: disk.guard.clone(),
     });
+    let tombstone_purger = Arc::new(TombstonePurger {
+        service: service.clone(),
+        level: level.clone(),
+    });
     let mut tasks = supervisor_tasks(&replicas, (&flusher, &fatal), &catalog, &router);
     tasks.extend([
         kept!("heartbeat", heartbeat),
@@ -390,6 +396,7 @@ pub async fn start(
         kept!("policy_installer", installer),
         kept!("catalog_monitor", catalog_monitor),
         kept!("feeds", feed_keeper),
+        kept!("tombstones", tombstone_purger),
     ]);
     if !quarantined {
         let image_keeper = Arc::new(ImageKeeper {

@@ -120,6 +120,14 @@ impl Ledger {
         meter.acquire_below(bound.saturating_sub(others()))
     }
 
+    /// Device connections of each tenant on this node.
+    pub fn local_connections(&self) -> Vec<(TenantId, u64)> {
+        let meters = self.meters.all().into_iter();
+        meters
+            .map(|(tenant, meter)| (tenant, meter.used().connections))
+            .collect()
+    }
+
     /// Whether the tenant may have another device.
     pub async fn has_room(&self, tenant: TenantId) -> bool {
         let Some(bound) = self.quota(tenant).devices else {

@@ -1,9 +1,10 @@
 //! What tenants use and how much they may: each node counts what it lets in and holds it back at the
-//! first hop; [`Ledger`] asks the others what they count.
+//! first hop; [`Ledger`] asks the others what they count. [`SharedLimit`] divides the limits that all tenants share.
 //!
 //! Nothing here is replicated or lasts: quotas are the tenants' ([`crate::catalog::Quota`]), and
 //! what is used is counted anew by every run of a node.
 
+mod fair_share;
 mod ledger;
 mod meter;
 
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use actors::id::TenantId;
 use serde::{Deserialize, Serialize};
 
+pub use fair_share::{ShareExceeded, SharedLimit, TenantPermit, TenantPool};
 pub use ledger::{AskUse, Ledger};
 pub use meter::{messages_in, ConnectionSlot, Meter, Meters};
 

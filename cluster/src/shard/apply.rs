@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use actors::audit::Audited;
 use actors::device::jobs::Counts;
-use actors::device::{apply, DeviceState, Event, JobId, Section};
+use actors::device::{apply, DeviceState, Event, JobId, Section, VersionFloor};
 use actors::expr::Print;
 use actors::feed::FeedId;
 use actors::id::{DeviceKey, ShardId, TenantId};
@@ -25,6 +25,7 @@ use super::renumbering::Renumbering;
 use super::rows::{self, Indexed};
 use super::shares;
 use super::tallies::Tallies;
+use super::tombstones::VersionFloors;
 use crate::api::{FeedGroup, FeedGroupKey};
 use crate::audit::chains::Chains;
 use crate::audit::{Kind, Lane, Record};
@@ -57,6 +58,9 @@ pub struct ShardApply {
     chains: Chains,
     census: Census,
     tallies: Tallies,
+    floors: VersionFloors,
+    /// See [`Apply::tombstones_written`].
+    tombstones_written: u64,
     feeds: Feeds,
     groups: Groups,
     renumbering: Option<Renumbering>,
@@ -74,6 +78,8 @@ impl ShardApply {
             chains: Chains::new(shared.store.clone(), shared.shard),
             census: Census::read(&*shared.store, shared.space())?,
             tallies: Tallies::read(&*shared.store, shared.space())?,
+            floors: VersionFloors::read(&*shared.store, shared.space())?,
+            tombstones_written: 0,
             feeds: Feeds::read(&*shared.store, shared.space())?,
             groups: Groups::read(&*shared.store, shared.space())?,
             renumbering: Renumbering::read(&*shared.store, shared.space())?,
@@ -87,14 +93,23 @@ impl ShardApply {
         let (store, space) = (&*self.store, rows.space);
         let (census, tallies, feeds) = (&mut self.census, &mut self.tallies, &mut self.feeds);
         let index = &self.index;
+        let (floors, tombstones_written) = (&mut self.floors, &mut self.tombstones_written);
         let fit = self.cache.with(
             &item.key,
             || rows::load(store, space, &item.key),
             |held| {
                 let before = held.state.registration.is_some();
                 let prints = is_more_than_telemetry(item).then(|| Print::of_state(&held.state));
+                let purged = matches!(item.events[..], [Event::TombstonePurged]).then(|| VersionFloor::of(&held.state));
                 let fit = change(held, (at, position), item, (tallies, feeds, rows));
                 census.count(item.key.tenant, before, held.state.registration.is_some());
+                if let Some(floor) = purged.filter(|_| fit == Fit::Fits) {
+                    floors.raise(item.key.tenant, &floor);
+                }
+                let is_inherited = matches!(item.events[..], [Event::VersionsInherited(_)]);
+                if held.state.is_tombstone() && (before || held.state.rules.is_none()) && !is_inherited {
+                    *tombstones_written += 1;
+                }
                 if let Some(prints) = prints {
                     tell_index(index, at.index, item, (prints, &held.state), space);
                 }
@@ -125,7 +140,11 @@ impl ShardApply {
 fn is_of_rules(event: &Event) -> bool {
     matches!(
         event,
-        Event::RuleMoved(_) | Event::AlarmChanged(_) | Event::NoticesSettled(_) | Event::DeviceDeleted
+        Event::RuleMoved(_)
+            | Event::AlarmChanged(_)
+            | Event::NoticesSettled(_)
+            | Event::DeviceDeleted
+            | Event::TombstonePurged
     )
 }
 
@@ -275,6 +294,8 @@ fn project(
                 rows.delete(space.twin(key, section as u8));
             }
         }
+        // The cache deletes the core row and the row of rule state.
+        Event::TombstonePurged => rows.delete(space.shares(key)),
         _ => {}
     }
 }
@@ -312,6 +333,7 @@ impl Apply for ShardApply {
         self.chains.drain(rows);
         self.census.drain(rows);
         self.tallies.drain(rows);
+        self.floors.drain(rows);
         self.feeds.drain(rows);
         self.groups.drain(rows);
     }
@@ -332,6 +354,14 @@ impl Apply for ShardApply {
 
     fn census(&self) -> BTreeMap<TenantId, u64> {
         self.census.counts().clone()
+    }
+
+    fn version_floor(&self, tenant: TenantId) -> Option<VersionFloor> {
+        self.floors.of(tenant)
+    }
+
+    fn tombstones_written(&self) -> u64 {
+        self.tombstones_written
     }
 
     fn tally(&self, tenant: TenantId, job: JobId) -> Counts {
@@ -365,6 +395,9 @@ impl Apply for ShardApply {
 
     fn renumber(&mut self, now: Timestamp, rows: &mut Rows<'_>) -> io::Result<bool> {
         if let Some(pending) = self.renumbering.take() {
+            if pending.is_first_step() {
+                self.floors.restored(now);
+            }
             self.renumbering = pending.step(now, (&*self.store, &mut self.cache, &mut self.feeds), rows)?;
         }
         Ok(self.renumbering.is_some())
@@ -402,6 +435,7 @@ impl Apply for ShardApply {
         let shard = self.shard;
         self.census = Census::read(&*self.store, Space { shard, generation })?;
         self.tallies = Tallies::read(&*self.store, Space { shard, generation })?;
+        self.floors = VersionFloors::read(&*self.store, Space { shard, generation })?;
         self.feeds = Feeds::read(&*self.store, Space { shard, generation })?;
         self.groups = Groups::read(&*self.store, Space { shard, generation })?;
         self.renumbering = Renumbering::read(&*self.store, Space { shard, generation })?;

@@ -189,7 +189,12 @@ impl StateCache {
     pub fn drain(&mut self, rows: &mut Rows<'_>) {
         for key in std::mem::take(&mut self.changed) {
             let held = self.young.get_mut(&key).expect("a changed device is young");
-            rows.put(rows.space.device(&key), rows::encode_core(&mut held.state));
+            if held.state.version == 0 && !held.state.quarantined {
+                // Purged.
+                rows.delete(rows.space.device(&key));
+            } else {
+                rows.put(rows.space.device(&key), rows::encode_core(&mut held.state));
+            }
             held.pack.close(&key, rows);
             if std::mem::take(&mut held.has_new_tracks) {
                 alarms::write_tracks(&held.state, &key, rows);

@@ -25,6 +25,7 @@ pub mod search;
 pub mod shares;
 pub mod stages;
 mod tallies;
+pub mod tombstones;
 
 #[cfg(test)]
 mod tests;

@@ -48,6 +48,10 @@ impl Renumbering {
         row.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
     }
 
+    pub(super) fn is_first_step(&self) -> bool {
+        self.next.is_none()
+    }
+
     /// Renumbers the next devices, and with the first of them the feeds. Returns what remains.
     ///
     /// # Errors

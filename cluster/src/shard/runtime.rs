@@ -141,6 +141,10 @@ impl Store for CommittedRows {
             None => rows::load(&*self.0.store, self.0.space(), key),
         }
     }
+
+    fn version_floor(&self, tenant: actors::id::TenantId) -> Option<actors::device::VersionFloor> {
+        self.0.version_floor(tenant)
+    }
 }
 
 /// One stretch of leadership. Nothing of it may reach into the next one.

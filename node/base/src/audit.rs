@@ -22,6 +22,8 @@ use crate::observe::metrics::names;
 pub const REFUSALS_MAX: usize = 64;
 /// Other notes that are.
 pub const CHANGES_MAX: usize = 256;
+/// Distinct notes of either kind that a tenant gets even when other tenants have used up those limits.
+const NOTES_PER_TENANT_MIN: usize = 4;
 /// How often is looked whether something is to be written.
 const LOOK: Duration = Duration::from_secs(2);
 /// How long like notes are counted before they are written again.
@@ -92,7 +94,8 @@ impl Desk {
         } else {
             CHANGES_MAX
         };
-        if slots.iter().filter(of_kind).count() < max {
+        let own = slots.iter().filter(of_kind).filter(|slot| slot.note.tenant == tenant);
+        if slots.iter().filter(of_kind).count() < max || (tenant != CLUSTER && own.count() < NOTES_PER_TENANT_MIN) {
             slots.push(Slot { note, written: None });
             return;
         }

@@ -15,13 +15,14 @@ use actix_web::http::header::{
 };
 use actix_web::web::Bytes;
 use actix_web::{web, HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError as _};
-use actors::id::ImageId;
+use actors::id::{ImageId, TenantId};
 use actors::level::Level;
 use actors::time::Timestamp;
-use cluster::admin::{AdminAsk, ImageChanged};
+use cluster::admin::{check_image_share, AdminAsk, ImageChanged};
 use cluster::catalog::images::{is_name, ImageRefusal};
 use cluster::catalog::{Image, ImageChange};
 use cluster::images::{NotTaken, Upload};
+use cluster::quota::ShareExceeded;
 use cluster::requests::images::HeldImages;
 use futures::StreamExt as _;
 use node_base::clock::now;
@@ -103,6 +104,10 @@ pub async fn add(context: Context, payload: web::Payload) -> Result<HttpResponse
     let announced = context.headers().get(CONTENT_LENGTH);
     let announced = announced.and_then(|value| value.to_str().ok()?.parse().ok());
     check_change(&context, images, (name.as_deref(), wanted, announced))?;
+    let _share = images.upload_permit(context.tenant).ok_or_else(|| {
+        let exceeded = ShareExceeded("this node's concurrent uploads");
+        Problem::new(Kind::Overloaded, format!("{exceeded}; send it again in a moment"))
+    })?;
     let upload = images.store().begin(announced).await.map_err(not_taken)?;
     let (id, size) = receive(&context, upload, payload, wanted).await?;
     let change = ImageChange::Add {
@@ -156,6 +161,13 @@ fn check_change(
         ImageRefusal::Name => bad_name(&refusal),
         ImageRefusal::Size => Problem::new(Kind::TooLarge, format!("{refusal}; nothing was kept")),
         refusal => Problem::new(Kind::ClusterConflict, format!("{refusal}; nothing was kept")),
+    })?;
+    let tenants = context.app.backend.tenants().borrow().clone();
+    check_image_share(&images.images(), &tenants, &change).map_err(|exceeded| {
+        Problem::new(
+            Kind::ClusterConflict,
+            format!("{exceeded}; remove some; nothing was kept"),
+        )
     })
 }
 
@@ -330,7 +342,7 @@ pub struct LinkParams {
         (status = 416, description = "The image has no such bytes")))]
 pub async fn download(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, Problem> {
     let (app, images) = door(&request)?;
-    let (id, size) = linked(&images, &request, &id)?;
+    let (tenant, id, size) = linked(&images, &request, &id)?;
     if has_it(&request, id) {
         return Ok(about(HttpResponse::NotModified(), id).finish());
     }
@@ -343,7 +355,7 @@ pub async fn download(request: HttpRequest, id: web::Path<String>) -> Result<Htt
             (response, (from, last + 1))
         }
     };
-    let download = images.begin((id, size), "http").map_err(not_given)?;
+    let download = images.begin((tenant, id, size), "http").map_err(not_given)?;
     let state = (app, download, from);
     let pieces = futures::stream::try_unfold(state, move |(app, download, at)| async move {
         let piece = next_piece(&app, &download, at..to).await?;
@@ -377,7 +389,7 @@ async fn next_piece(app: &App, download: &Download, left: std::ops::Range<u64>) 
         (status = 403, description = "The link has ended, or was changed")))]
 pub async fn look(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, Problem> {
     let (_, images) = door(&request)?;
-    let (id, size) = linked(&images, &request, &id)?;
+    let (_, id, size) = linked(&images, &request, &id)?;
     let nothing = futures::stream::empty::<Result<Bytes, io::Error>>();
     let mut response = about(HttpResponse::Ok(), id).body(SizedStream::new(size, nothing));
     response.extensions_mut().insert(Streamed);
@@ -389,8 +401,8 @@ fn door(request: &HttpRequest) -> Result<(web::Data<App>, Arc<Handout>), Problem
     Ok((app.clone(), handout(app)?.clone()))
 }
 
-/// The image that a link is good for, and its bytes.
-fn linked(images: &Handout, request: &HttpRequest, id: &str) -> Result<(ImageId, u64), Problem> {
+/// The tenant and the image that a link is valid for, and the image's size in bytes.
+fn linked(images: &Handout, request: &HttpRequest, id: &str) -> Result<(TenantId, ImageId, u64), Problem> {
     let id = ImageId::parse(id).ok_or_else(|| not_given(NotGiven::Missing))?;
     let LinkParams { until, sig } = params(request)?;
     let link = Link {
@@ -398,8 +410,8 @@ fn linked(images: &Handout, request: &HttpRequest, id: &str) -> Result<(ImageId,
         until: until.and_then(|text| text.parse().ok()).unwrap_or(0),
         signature: sig.unwrap_or_default(),
     };
-    let size = images.judge(&link, now()).map_err(not_given)?;
-    Ok((id, size))
+    let (tenant, size) = images.judge(&link, now()).map_err(not_given)?;
+    Ok((tenant, id, size))
 }
 
 fn etag(id: ImageId) -> String {

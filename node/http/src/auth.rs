@@ -124,6 +124,12 @@ pub async fn authenticate(
     request.extensions_mut().insert(Arrived(Instant::now()));
     match identified(&request).await {
         Ok(principal) => {
+            let app = request.app_data::<web::Data<App>>().expect("the server registers it");
+            // The cluster's own tokens are exempt, so that its operators can always reach it.
+            let share = principal.who.of().map(|tenant| app.requests.try_acquire(tenant, 1));
+            if matches!(share, Some(None)) {
+                return Ok(request.into_response(too_many_requests()));
+            }
             request.extensions_mut().insert(principal);
             let response = next.call(request).await?;
             let app = response.request().app_data::<web::Data<App>>();
@@ -137,6 +143,17 @@ pub async fn authenticate(
         }
         Err(problem) => Ok(request.into_response(problem.error_response())),
     }
+}
+
+/// Closes the connection, which frees it for other tenants.
+fn too_many_requests() -> actix_web::HttpResponse {
+    let exceeded = cluster::quota::ShareExceeded("this node's concurrent HTTP requests");
+    let detail = format!("{exceeded}; nothing was done, try again in a moment");
+    let mut response = Problem::new(Kind::Overloaded, detail).error_response();
+    response
+        .head_mut()
+        .set_connection_type(actix_web::http::ConnectionType::Close);
+    response
 }
 
 /// Stands before each handler: 403 unless whoever asks has what the route needs.

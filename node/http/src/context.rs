@@ -55,6 +55,8 @@ pub struct App {
     pub events: LiveEdge,
     /// Room for large answers.
     pub answers: Answers,
+    /// Requests in progress of each tenant; each occupies a connection.
+    pub requests: Arc<cluster::quota::TenantPool>,
     /// By which people sign in at the console.
     pub links: Links,
     /// Worries.
@@ -285,7 +287,7 @@ impl Context {
     /// 429: others have not read theirs, and the wait was long enough.
     pub async fn page_room(&self) -> Result<(), Problem> {
         let patience = PASS_PATIENCE.min(self.left());
-        let room = tokio::time::timeout(patience, self.app.answers.page()).await;
+        let room = tokio::time::timeout(patience, self.app.answers.page(self.tenant)).await;
         let room = room.map_err(|_| crowded())?;
         self.request.extensions_mut().insert(room);
         Ok(())

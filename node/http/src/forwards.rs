@@ -9,6 +9,7 @@ use actors::id::ShardId;
 use actors::time::Timestamp;
 use cluster::api::{FeedCursor, FeedFrom, FeedGroup, FeedPart};
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
+use cluster::quota::{ShareExceeded, SharedLimit};
 use futures::future::try_join_all;
 use node_base::route::{self, Begin, Note, Route, Told, NAME_CHARS_MAX, ROUTES_MAX};
 use node_base::stamp;
@@ -150,6 +151,12 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
     let former = definitions.get(&at).and_then(|definition| of(definition));
     if former.is_none() && definitions.all(DefinitionKind::Route).count() >= ROUTES_MAX {
         let detail = format!("the cluster has {ROUTES_MAX} routes already");
+        return Err(Problem::new(Kind::ClusterConflict, detail));
+    }
+    let tenants = context.app.backend.tenants().borrow().clone();
+    let usage = definitions.all(DefinitionKind::Route).map(|(key, _)| (key.0, 1));
+    if former.is_none() && !SharedLimit::new(ROUTES_MAX as u64).admits(&tenants, (context.tenant, 1), usage) {
+        let detail = format!("{}; remove some", ShareExceeded("the cluster's routes"));
         return Err(Problem::new(Kind::ClusterConflict, detail));
     }
     let is_new = former.is_none_or(|former| former.feed != wanted.feed);

@@ -13,9 +13,13 @@ use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::ServiceResponse;
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpMessage as _, ResponseError as _};
+use actors::id::TenantId;
 use actors::ports::CallError;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use cluster::catalog::Tenants;
+use cluster::quota::{TenantPermit, TenantPool};
+use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};
 
+use super::auth::Principal;
 use super::context::App;
 use super::problem::{Ask, Problem};
 
@@ -32,27 +36,36 @@ const PIECE_BYTES: usize = 32 * 1024;
 const UNIT_BYTES: usize = 1024;
 
 /// Bytes of large answers that this node may hold.
-pub struct Answers(Arc<Semaphore>);
+pub struct Answers {
+    units: Arc<Semaphore>,
+    shares: Arc<TenantPool>,
+}
 
 /// Marks an answer that is read while it is sent, and has bounds of its own.
 pub struct Streamed;
 
 /// Room that is taken. Dropped, it is given back.
-pub struct Room(OwnedSemaphorePermit);
+pub struct Room(OwnedSemaphorePermit, TenantPermit);
 
 impl Answers {
-    pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(Semaphore::new(bytes_max / UNIT_BYTES)))
+    pub fn new(bytes_max: usize, tenants: watch::Receiver<Arc<Tenants>>) -> Self {
+        Self {
+            units: Arc::new(Semaphore::new(bytes_max / UNIT_BYTES)),
+            shares: TenantPool::new(bytes_max, tenants),
+        }
     }
 
-    /// Waits for the room of a page, first come, first served.
-    pub async fn page(&self) -> Room {
-        let permit = self.0.clone().acquire_many_owned(units(PAGE_BYTES)).await;
-        Room(permit.expect("nobody closes this semaphore"))
+    /// Waits for the room of a page: first within the tenant's share, then first come, first served.
+    pub async fn page(&self, tenant: TenantId) -> Room {
+        let share = self.shares.acquire(tenant, PAGE_BYTES).await;
+        let permit = self.units.clone().acquire_many_owned(units(PAGE_BYTES)).await;
+        Room(permit.expect("nobody closes this semaphore"), share)
     }
 
-    fn try_take(&self, bytes: usize) -> Option<Room> {
-        self.0.clone().try_acquire_many_owned(units(bytes)).ok().map(Room)
+    fn try_take(&self, tenant: TenantId, bytes: usize) -> Option<Room> {
+        let share = self.shares.try_acquire(tenant, bytes)?;
+        let permit = self.units.clone().try_acquire_many_owned(units(bytes)).ok()?;
+        Some(Room(permit, share))
     }
 }
 
@@ -66,6 +79,7 @@ impl Room {
         let needed = units(bytes) as usize;
         let spare = self.0.num_permits().saturating_sub(needed);
         drop(self.0.split(spare));
+        self.1.shrink_to(bytes);
         self
     }
 }
@@ -85,9 +99,10 @@ pub fn held(response: ServiceResponse<BoxBody>) -> ServiceResponse<BoxBody> {
         return response;
     }
     let app = response.request().app_data::<Data<App>>().cloned();
+    let tenant = response.request().extensions().get::<Principal>().map(|it| it.tenant);
     let room = match (room, app) {
         (Some(room), _) => Some(room.shrunk_to(bytes)),
-        (None, Some(app)) => app.answers.try_take(bytes),
+        (None, Some(app)) => app.answers.try_take(tenant.unwrap_or(TenantId::DEFAULT), bytes),
         (None, None) => None,
     };
     let Some(room) = room else {

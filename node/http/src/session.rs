@@ -12,6 +12,7 @@ use actix_web::dev::ServiceRequest;
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::http::Method;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
+use actors::id::TenantId;
 use actors::time::Timestamp;
 use cluster::audit::Kind as AuditKind;
 use node_base::access::permission::Role;
@@ -34,7 +35,7 @@ const LINK_PREFIX: &str = "hfl-";
 const LINK_BYTES: usize = 18;
 /// For somebody to open it.
 const LINK_LASTS: Duration = Duration::from_secs(3_600);
-/// Links that nobody has opened yet; beyond, the oldest ends.
+/// Links that nobody has opened yet; beyond, the oldest link of the tenant with the most links ends.
 const LINKS_MAX: usize = 64;
 
 /// The token with which somebody asks for a session, so that it can be sealed.
@@ -43,25 +44,28 @@ pub struct Shown(String);
 
 /// Tokens behind links. They are of this process: whoever opens one does so here.
 #[derive(Default)]
-pub struct Links(Mutex<BTreeMap<String, (Timestamp, String)>>);
+pub struct Links(Mutex<BTreeMap<String, (Timestamp, String, TenantId)>>);
 
 impl Links {
-    fn add(&self, code: String, token: String, until: Timestamp) {
+    fn add(&self, code: String, (token, tenant): (String, TenantId), until: Timestamp) {
         let mut links = self.0.lock().expect("no holder of this lock panics");
-        links.retain(|_, (until, _)| now() < *until);
+        links.retain(|_, (until, ..)| now() < *until);
         if links.len() >= LINKS_MAX {
-            let oldest = links.iter().min_by_key(|(_, (until, _))| *until);
+            let count = |tenant: TenantId| links.values().filter(|link| link.2 == tenant).count();
+            let oldest = links
+                .iter()
+                .min_by_key(|(_, (until, _, tenant))| (std::cmp::Reverse(count(*tenant)), *until));
             if let Some(oldest) = oldest.map(|(code, _)| code.clone()) {
                 links.remove(&oldest);
             }
         }
-        links.insert(code, (until, token));
+        links.insert(code, (until, token, tenant));
     }
 
     /// Works once.
     fn take(&self, code: &str) -> Option<String> {
         let mut links = self.0.lock().expect("no holder of this lock panics");
-        let (until, token) = links.remove(code)?;
+        let (until, token, _) = links.remove(code)?;
         (now() < until).then_some(token)
     }
 }
@@ -215,7 +219,7 @@ pub async fn make_link(context: Context) -> Result<HttpResponse, Problem> {
     let code = format!("{LINK_PREFIX}{code}");
     let until = now().plus_millis(LINK_LASTS.as_millis() as u64);
     let url = format!("{}/#/sign-in/{code}", asked_at(&context.request));
-    context.app.links.add(code, token, until);
+    context.app.links.add(code, (token, context.tenant), until);
     note(&context);
     Ok(HttpResponse::Created().json(SignInLink {
         url,
@@ -231,13 +235,15 @@ mod tests {
     fn a_link_works_once_and_the_oldest_makes_room() {
         let links = Links::default();
         let later = |secs: u64| now().plus_millis(60_000 + secs * 1_000);
-        for at in 0..=LINKS_MAX as u64 {
-            links.add(format!("hfl-{at}"), at.to_string(), later(at));
+        links.add("hfl-other".to_owned(), ("other".to_owned(), TenantId(7)), later(0));
+        for at in 0..LINKS_MAX as u64 {
+            links.add(format!("hfl-{at}"), (at.to_string(), TenantId::DEFAULT), later(at + 1));
         }
+        assert_eq!(links.take("hfl-other"), Some("other".to_owned()), "of another tenant");
         assert_eq!(links.take("hfl-0"), None);
         assert_eq!(links.take("hfl-1"), Some("1".to_owned()));
         assert_eq!(links.take("hfl-1"), None);
-        links.add("hfl-over".to_owned(), "t".to_owned(), Timestamp(1));
+        links.add("hfl-over".to_owned(), ("t".to_owned(), TenantId::DEFAULT), Timestamp(1));
         assert_eq!(links.take("hfl-over"), None);
     }
 }

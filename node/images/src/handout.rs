@@ -8,7 +8,8 @@ use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
 use bytes::Bytes;
 use cluster::catalog::{Images, Tenants};
-use cluster::images::ImageStore;
+use cluster::images::{ImageStore, UPLOADS_MAX};
+use cluster::quota::{TenantPermit, TenantPool};
 use cluster::Cluster;
 use node_base::config::Artifacts;
 use node_base::jobs::{Linked, Mistake};
@@ -36,6 +37,8 @@ pub struct Handout {
     parts: Parts,
     pace: Pace,
     places: Arc<Semaphore>,
+    download_shares: Arc<TenantPool>,
+    upload_shares: Arc<TenantPool>,
     bytes_max: AtomicU64,
     url: RwLock<Option<String>>,
 }
@@ -89,6 +92,8 @@ impl Handout {
         Arc::new(Self {
             pace: Pace::new(settings.bytes_per_sec),
             places: Arc::new(Semaphore::new(settings.downloads_max)),
+            download_shares: TenantPool::new(settings.downloads_max, parts.tenants.clone()),
+            upload_shares: TenantPool::new(UPLOADS_MAX, parts.tenants.clone()),
             bytes_max: AtomicU64::new(settings.bytes_max),
             url: RwLock::new(settings.url.clone()),
             parts,
@@ -124,6 +129,11 @@ impl Handout {
         self.parts.images.borrow().clone()
     }
 
+    /// To be held during an upload. `None`: the tenant has used its share of this node's concurrent uploads.
+    pub fn upload_permit(&self, tenant: TenantId) -> Option<TenantPermit> {
+        self.upload_shares.try_acquire(tenant, 1)
+    }
+
     /// Takes new ones.
     pub fn store(&self) -> &Arc<ImageStore> {
         &self.parts.store
@@ -154,11 +164,11 @@ impl Handout {
         Ok(Linked { url, size })
     }
 
-    /// Bytes of the image that a link is good for.
+    /// The tenant and the size in bytes of the image that a link is valid for.
     ///
     /// # Errors
     /// It is good for none, or the image is not here yet.
-    pub fn judge(&self, link: &Link, now: Timestamp) -> Result<u64, NotGiven> {
+    pub fn judge(&self, link: &Link, now: Timestamp) -> Result<(TenantId, u64), NotGiven> {
         let images = self.images();
         let mut owners = images.owners(link.id).peekable();
         // Whoever asks for anything else than what there is learns no more than that.
@@ -172,7 +182,7 @@ impl Handout {
                 link.until.saturating_mul(1_000),
             ))));
         }
-        self.known(owner, link.id)
+        Ok((owner, self.known(owner, link.id)?))
     }
 
     /// Bytes of an image of this tenant that is here.
@@ -191,8 +201,14 @@ impl Handout {
     ///
     /// # Errors
     /// There is none.
-    pub fn begin(self: &Arc<Self>, (id, bytes): (ImageId, u64), way: &'static str) -> Result<Download, NotGiven> {
-        let place = self.places.clone().try_acquire_owned().map_err(|_| {
+    pub fn begin(
+        self: &Arc<Self>,
+        (tenant, id, bytes): (TenantId, ImageId, u64),
+        way: &'static str,
+    ) -> Result<Download, NotGiven> {
+        let share = self.download_shares.try_acquire(tenant, 1);
+        let place = share.and_then(|share| Some((share, self.places.clone().try_acquire_owned().ok()?)));
+        let place = place.ok_or_else(|| {
             metrics::counter!(names::ARTIFACTS_REFUSED).increment(1);
             NotGiven::Busy
         })?;
@@ -216,7 +232,7 @@ impl Handout {
         asked: PieceRequest,
     ) -> Result<Bytes, NotGiven> {
         let bytes = self.known(tenant, id)?;
-        let download = self.begin((id, bytes), "mqtt")?;
+        let download = self.begin((tenant, id, bytes), "mqtt")?;
         let piece = download.piece(asked.offset, asked.length as usize).await;
         piece.map_err(|_| NotGiven::Unreadable)
     }
@@ -229,7 +245,7 @@ pub struct Download {
     /// Of all of it.
     bytes: u64,
     way: &'static str,
-    _place: OwnedSemaphorePermit,
+    _place: (TenantPermit, OwnedSemaphorePermit),
 }
 
 impl Download {

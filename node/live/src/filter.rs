@@ -57,6 +57,10 @@ impl Filter {
         }
     }
 
+    pub fn tenant(&self) -> TenantId {
+        self.tenant
+    }
+
     /// Adds the ids and prefixes of a comma-separated list. An id that holds commas, or ends with
     /// an asterisk, is meant by its own text as well.
     ///

@@ -10,6 +10,7 @@ use std::time::Duration;
 use actix::{Actor, AsyncContext as _, Context, Handler, Message, MessageResult, SpawnHandle, WrapFuture as _};
 use actors::id::ShardId;
 use cluster::api::Interest;
+use cluster::quota::SharedLimit;
 use metrics::{counter, gauge};
 use node_base::observe::metrics::names::{LIVE_EVENTS, LIVE_MISSED, LIVE_SUBSCRIBERS};
 use tokio::sync::{oneshot, watch};
@@ -213,6 +214,15 @@ impl Handler<Subscribe> for Hub {
         self.forget_the_gone(context);
         if self.stopped || self.subscribers.len() >= self.limits.subscribers_max {
             return MessageResult(Err(Full(self.subscribers.len())));
+        }
+        let (tenant, limit) = (filter.tenant(), SharedLimit::new(self.limits.subscribers_max as u64));
+        let owners = || self.subscribers.iter().map(|subscriber| subscriber.filter.tenant());
+        if !limit.admits(
+            &self.source.current_tenants(),
+            (tenant, 1),
+            owners().map(|owner| (owner, 1)),
+        ) {
+            return MessageResult(Err(Full(owners().filter(|owner| *owner == tenant).count())));
         }
         let (begun, when_begun) = oneshot::channel();
         let shards = filter.shards(|key| self.source.shard_for(key));

@@ -1,8 +1,11 @@
 //! Where live events come from, as a trait: the cluster, or a list in tests.
 
+use std::sync::Arc;
+
 use actors::id::{DeviceKey, ShardId};
 use actors::ports::CallError;
 use cluster::api::{LivePage, LiveQuery};
+use cluster::catalog::Tenants;
 use cluster::Cluster;
 use futures::future::LocalBoxFuture;
 
@@ -11,6 +14,10 @@ pub trait Source: Send + Sync + 'static {
     fn shards(&self) -> u16;
     fn shard_for(&self, device: &DeviceKey) -> ShardId;
     fn page(&self, query: LiveQuery, attempt: usize) -> LocalBoxFuture<'_, Result<LivePage, CallError>>;
+    /// The tenants that share this node's subscribers.
+    fn current_tenants(&self) -> Arc<Tenants> {
+        Arc::default()
+    }
 }
 
 impl Source for Cluster {
@@ -24,5 +31,9 @@ impl Source for Cluster {
 
     fn page(&self, query: LiveQuery, attempt: usize) -> LocalBoxFuture<'_, Result<LivePage, CallError>> {
         Box::pin(self.live(query, attempt))
+    }
+
+    fn current_tenants(&self) -> Arc<Tenants> {
+        self.tenants().borrow().clone()
     }
 }

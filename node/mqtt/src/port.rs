@@ -58,6 +58,10 @@ pub trait Devices: Send + Sync + 'static {
     fn connection_slot(&self, tenant: TenantId) -> BoxFuture<'_, Option<ConnectionSlot>> {
         Box::pin(std::future::ready(Some(self.meter(tenant).acquire())))
     }
+    /// Device connections of each tenant on this node.
+    fn local_connections(&self) -> Vec<(TenantId, u64)> {
+        Vec::new()
+    }
     /// Whether the tenant may have another device.
     fn has_room(&self, _tenant: TenantId) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(true))
@@ -114,6 +118,9 @@ impl Devices for cluster::Cluster {
     fn connection_slot(&self, tenant: TenantId) -> BoxFuture<'_, Option<ConnectionSlot>> {
         let quotas = self.quotas();
         Box::pin(async move { quotas.connection_slot(tenant).await })
+    }
+    fn local_connections(&self) -> Vec<(TenantId, u64)> {
+        self.quotas().local_connections()
     }
     fn has_room(&self, tenant: TenantId) -> BoxFuture<'_, bool> {
         let quotas = self.quotas();

@@ -1,9 +1,9 @@
 //! Whether a tenant's quotas let one more connection in, before anything of it is committed.
 
 use actors::device::{Answer, Command};
-use actors::id::DeviceKey;
+use actors::id::{DeviceKey, TenantId};
 use actors::ports::Reply;
-use cluster::quota::{ConnectionSlot, Counted};
+use cluster::quota::{ConnectionSlot, Counted, SharedLimit};
 
 use super::port::ask;
 use super::reasons::NoEntry;
@@ -22,6 +22,7 @@ impl QuotaGrant {
     pub(super) async fn request(shared: &Shared, key: &DeviceKey) -> Result<Self, NoEntry> {
         let (devices, tenant) = (&*shared.devices, key.tenant);
         let slot = devices.connection_slot(tenant).await;
+        let slot = slot.filter(|_| is_within_share(shared, tenant));
         // A device that nobody knows is registered by this.
         let has_room = !shared.policy.get().auto_register || devices.has_room(tenant).await;
         let slot = match slot {
@@ -57,4 +58,14 @@ impl QuotaGrant {
             }
         }
     }
+}
+
+/// Whether the tenant's connections, which include the new one, leave the other tenants' shares of this node free.
+fn is_within_share(shared: &Shared, tenant: TenantId) -> bool {
+    let limit = SharedLimit::for_connections(shared.connections.max() as u64);
+    if limit.is_uncontended(shared.connections.used() as u64) {
+        return true;
+    }
+    let tenants = shared.devices.tenants().borrow().clone();
+    limit.admits(&tenants, (tenant, 0), shared.devices.local_connections())
 }

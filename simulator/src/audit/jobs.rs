@@ -72,6 +72,10 @@ impl Effect {
     }
 }
 
+/// Registration, gateway and credentials take one version each. A device with a higher ETag may have started at the
+/// versions of deleted devices, and not at 0.
+const FRESH_ETAG_MAX: u64 = 3;
+
 /// What the history has of one device.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Seen {
@@ -322,7 +326,7 @@ async fn once(
         let is_new = source
             .registration(whom)
             .await?
-            .is_some_and(|registration| registration.created_us > 0);
+            .is_some_and(|registration| registration.created_us > 0 && registration.etag <= FRESH_ETAG_MAX);
         let base = if is_new { Some(0) } else { seen.first };
         let twins = source.twins(whom).await?;
         let what = base

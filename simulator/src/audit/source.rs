@@ -47,6 +47,8 @@ pub struct Registration {
     pub first_seq: u64,
     /// When the device was registered, by a node's clock; real µs since the run began, 0: before, or not known.
     pub created_us: u64,
+    /// The registration's ETag as a number; 0 if it is not known.
+    pub etag: u64,
 }
 
 /// Both sections of a twin in the end.
@@ -103,6 +105,8 @@ impl HttpSource {
 struct Device {
     #[serde(default)]
     created_at: String,
+    #[serde(default)]
+    etag: String,
     #[serde(default)]
     telemetry: Option<DeviceTelemetry>,
 }
@@ -189,6 +193,7 @@ impl Source for HttpSource {
         let since_begin = |at: i128| u64::try_from(at - i128::from(self.begin_unix_us)).unwrap_or(0);
         Ok(found.map(|device| Registration {
             created_us: unix_us(&device.created_at).map_or(0, since_begin),
+            etag: device.etag.parse().unwrap_or(0),
             first_seq: device.telemetry.map_or(1, |telemetry| telemetry.first_seq.max(1)),
         }))
     }

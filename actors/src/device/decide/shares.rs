@@ -298,7 +298,7 @@ impl<'a> Scratch<'a> {
         let (why, detail) = match share.why {
             Why::Turn | Why::Window | Why::Busy => (Why::TooLate, share.detail.clone()),
             _ if share.generation > 0 => (Why::Silent, "it took the work and did not end it in time".to_owned()),
-            _ if self.state.last_generation == 0 => (Why::Never, String::new()),
+            _ if self.state.has_never_connected() => (Why::Never, String::new()),
             _ if connected => (Why::Silent, "it is connected and says nothing".to_owned()),
             _ => (Why::Away, format!("offline since {}", share.since)),
         };

@@ -234,6 +234,14 @@ impl Shares {
         }
     }
 
+    /// The jobs that the device takes part in, or remembers having taken part in.
+    pub(in crate::device) fn jobs(&self) -> impl Iterator<Item = JobId> + '_ {
+        self.open
+            .iter()
+            .map(|share| share.job)
+            .chain(self.ended.iter().copied())
+    }
+
     pub fn knows(&self, job: JobId) -> bool {
         self.of(job).is_some() || self.ended.contains(&job)
     }

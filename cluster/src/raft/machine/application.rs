@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use actors::device::jobs::Counts;
-use actors::device::{DeviceState, JobId};
+use actors::device::{DeviceState, JobId, VersionFloor};
 use actors::feed::FeedId;
 use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
@@ -77,6 +77,16 @@ pub trait Apply: Send + Sync + 'static {
     /// Registered devices of each tenant.
     fn census(&self) -> BTreeMap<TenantId, u64> {
         BTreeMap::new()
+    }
+
+    /// The counters of the tenant's purged devices in this group.
+    fn version_floor(&self, _tenant: TenantId) -> Option<VersionFloor> {
+        None
+    }
+
+    /// Grows whenever a tombstone may have become purgeable. Local to this replica and this process.
+    fn tombstones_written(&self) -> u64 {
+        0
     }
 
     /// Shares of a job in this group.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use actors::device::jobs::Counts;
-use actors::device::{DeviceState, JobId};
+use actors::device::{DeviceState, JobId, VersionFloor};
 use actors::feed::FeedId;
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::time::Timestamp;
@@ -197,6 +197,16 @@ impl GroupShared {
     /// Registered devices of each tenant, as far as they are applied.
     pub fn census(&self) -> BTreeMap<TenantId, u64> {
         self.core().map(|core| lock(&core).app.census()).unwrap_or_default()
+    }
+
+    /// See [`super::Apply::version_floor`].
+    pub fn version_floor(&self, tenant: TenantId) -> Option<VersionFloor> {
+        lock(&*self.core()?).app.version_floor(tenant)
+    }
+
+    /// See [`super::Apply::tombstones_written`].
+    pub fn tombstones_written(&self) -> u64 {
+        self.core().map_or(0, |core| lock(&core).app.tombstones_written())
     }
 
     /// Shares of a job, as far as they are applied.

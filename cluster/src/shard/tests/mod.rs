@@ -10,3 +10,4 @@ mod searching;
 #[path = "../../../../actors/tests/common/mod.rs"]
 mod stories;
 mod sweeps;
+mod tombstones;

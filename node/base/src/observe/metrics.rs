@@ -106,6 +106,8 @@ metrics_table! {
         "Log items that did not fit the device's version and changed nothing.";
     DEVICES_QUARANTINED Counter "holdfast_devices_quarantined_total" [] "devices"
         "Devices put into quarantine because an event could not be applied. Any needs a person.";
+    DEVICES_PURGED Counter "holdfast_devices_purged_total" [] "devices"
+        "Deleted devices whose last rows this node purged as the leader of their shard.";
     PEER_CONNECTED Gauge "holdfast_peer_connected" ["peer"] "1"
         "1 while this node is connected to the peer directly, else 0. NaN once that one has left the cluster.";
     PEER_RELAYED Gauge "holdfast_peer_relayed" ["peer"] "1"

@@ -80,13 +80,15 @@ async fn metrics_and_description_need_a_token_from_other_machines() {
     use actix_web::test::{call_service, init_service, TestRequest};
     let (metrics, _) = Metrics::detached().unwrap();
     let config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Token::new(TOKEN).unwrap());
+    let (_, tenants) = tokio::sync::watch::channel(std::sync::Arc::default());
     let app = App {
         live: crate::live::Live::new(&config),
         control: std::sync::OnceLock::new(),
         config,
         backend: std::sync::Arc::new(super::fake::Fake::default()),
         metrics,
-        answers: crate::room::Answers::new(1 << 24),
+        answers: crate::room::Answers::new(1 << 24, tenants.clone()),
+        requests: cluster::quota::TenantPool::new(16, tenants),
         events: crate::events::LiveEdge::start(std::sync::Arc::new(super::fake::Fake::default()), 1),
         links: Links::default(),
         since: Since::default(),

@@ -1,7 +1,7 @@
 //! Calls the methods that rules want called, each once: first its device writes down that it was called, and only whoever
 //! has caused that commit calls it.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use actors::id::DeviceKey;
 use actors::ports::Reply;
 use actors::rules::{RuleAsk, Settled, Way};
 use cluster::api::MethodError;
+use cluster::quota::TenantPool;
 use node_base::backend::Backend;
 use node_base::observe::metrics::names;
 use tokio::sync::Semaphore;
@@ -28,6 +29,8 @@ pub struct Calls {
     /// By device and the number of the notice.
     held: RefCell<BTreeSet<(DeviceKey, u64)>>,
     turns: Semaphore,
+    /// The tenants' shares of `held` and of `turns`.
+    shares: OnceCell<[Arc<TenantPool>; 2]>,
 }
 
 impl Default for Calls {
@@ -35,6 +38,7 @@ impl Default for Calls {
         Self {
             held: RefCell::default(),
             turns: Semaphore::new(AT_ONCE),
+            shares: OnceCell::new(),
         }
     }
 }
@@ -42,17 +46,24 @@ impl Default for Calls {
 impl Calls {
     /// Unless it has begun before, or there is no room: it is owed still at the next look.
     pub fn begin(self: &Rc<Self>, backend: &Arc<dyn Backend>, due: Due, wanted: Way) {
+        let pools = || [HELD_MAX, AT_ONCE].map(|limit| TenantPool::new(limit, backend.tenants()));
+        let [held_shares, turn_shares] = self.shares.get_or_init(pools).clone();
+        let Some(held_share) = held_shares.try_acquire(due.device.tenant, 1) else {
+            return;
+        };
         let at = (due.device.clone(), due.owed.number);
         if self.held.borrow().len() >= HELD_MAX || !self.held.borrow_mut().insert(at.clone()) {
             return;
         }
         let (calls, backend) = (self.clone(), backend.clone());
         tokio::task::spawn_local(async move {
+            let turn_share = turn_shares.acquire(due.device.tenant, 1).await;
             let turn = calls.turns.acquire().await;
             call(&*backend, &due, wanted).await;
-            drop(turn);
+            drop((turn, turn_share));
             tokio::time::sleep(PAUSE).await;
             calls.held.borrow_mut().remove(&at);
+            drop(held_share);
         });
     }
 }

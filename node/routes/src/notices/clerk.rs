@@ -323,7 +323,12 @@ pub mod tests {
         assert!(has_timed_out(&due("hot", 1), Timestamp(0), to, &steps));
         steps.push(actors::time::Step { from, to });
         assert!(!has_timed_out(&due("hot", 1), Timestamp(0), to, &steps));
-        assert!(has_timed_out(&due("hot", 1), Timestamp(0), to.plus_millis(PATIENCE_MS), &steps));
+        assert!(has_timed_out(
+            &due("hot", 1),
+            Timestamp(0),
+            to.plus_millis(PATIENCE_MS),
+            &steps
+        ));
     }
 
     /// One rule gathers for an hour, and another one of the same destination does not.

@@ -1,0 +1,108 @@
+//! Per-tenant shares of the catalog's cluster-wide limits.
+//!
+//! The catalog's leader checks them before it proposes a change. The state machine does not, so that replicas of every
+//! version apply the log identically.
+
+use actors::id::TenantId;
+
+use super::{denied, Admin, AdminAsk, AdminError, DeniedKind};
+use crate::catalog::access::TOKENS_OF_TENANTS_MAX;
+use crate::catalog::enrollment::GROUPS_OF_ALL_MAX;
+use crate::catalog::images::IMAGES_MAX;
+use crate::catalog::policy::POLICIES_OF_ALL_MAX;
+use crate::catalog::{ImageChange, Images, PolicyChange, Tenants};
+use crate::quota::{ShareExceeded, SharedLimit};
+
+impl AdminAsk {
+    /// Whether the request may add to a limit that all tenants share.
+    pub(super) fn uses_shared_limit(&self) -> bool {
+        matches!(
+            self,
+            Self::AddApiToken(_)
+                | Self::PutEnrollment(_)
+                | Self::ChangePolicy(PolicyChange::Create { .. })
+                | Self::ChangeImage(ImageChange::Add { .. })
+        )
+    }
+
+    /// Replacing or repeating an existing entry needs no capacity and always passes.
+    pub(super) fn check_share(&self, admin: &Admin) -> Result<(), AdminError> {
+        let tenants = admin.tenants.borrow().clone();
+        let access = admin.access.borrow().clone();
+        let catalog = admin.now();
+        let checked = match self {
+            Self::AddApiToken(add) if !access.tokens.contains_key(&add.id) => {
+                let now = admin.clock.now();
+                let valid = access.tokens.values().filter(|token| token.expires > now);
+                let owners = valid.filter_map(|token| token.tenant);
+                let limit = (TOKENS_OF_TENANTS_MAX, "the cluster's API tokens");
+                let tenant = add.token.tenant;
+                tenant.map_or(Ok(()), |tenant| one_more(&tenants, tenant, limit, owners))
+            }
+            Self::PutEnrollment(put) if !catalog.enrollments.contains_key(&(put.tenant, put.id.clone())) => {
+                let owners = catalog.enrollments.keys().map(|(tenant, _)| *tenant);
+                let limit = (GROUPS_OF_ALL_MAX, "the cluster's enrollment groups");
+                one_more(&tenants, put.tenant, limit, owners)
+            }
+            Self::ChangePolicy(PolicyChange::Create { tenant, name, .. }) if access.policy(*tenant, name).is_none() => {
+                let owners = access.policies.keys().map(|(tenant, _)| *tenant);
+                let limit = (POLICIES_OF_ALL_MAX, "the cluster's shared access policies");
+                one_more(&tenants, *tenant, limit, owners)
+            }
+            Self::ChangeImage(change) => {
+                let images = admin.images.borrow().clone();
+                // An invalid image is refused for that reason instead.
+                match images.judge(change) {
+                    Ok(()) => check_image_share(&images, &tenants, change),
+                    Err(_) => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        };
+        checked.map_err(|exceeded| denied(DeniedKind::Conflict, format!("{exceeded}; remove some")))
+    }
+}
+
+/// Checks the tenant's share of the number of firmware images and of their bytes.
+///
+/// # Errors
+/// The image needs capacity that is reserved for other tenants.
+pub fn check_image_share(images: &Images, tenants: &Tenants, change: &ImageChange) -> Result<(), ShareExceeded> {
+    let ImageChange::Add {
+        tenant,
+        id,
+        image,
+        bytes_max,
+    } = change
+    else {
+        return Ok(());
+    };
+    if images.get(*tenant, *id).is_some() {
+        return Ok(());
+    }
+    let owners = images.by_id.keys().map(|(tenant, _)| *tenant);
+    one_more(tenants, *tenant, (IMAGES_MAX, "the cluster's firmware images"), owners)?;
+    // A file of several tenants is stored once, and is charged to the tenant that added it first.
+    let mut entries: Vec<_> = images.by_id.iter().collect();
+    entries.sort_by_key(|((_, id), image)| (*id, image.added));
+    entries.dedup_by_key(|((_, id), _)| *id);
+    let usage = entries.iter().map(|((tenant, _), image)| (*tenant, image.size));
+    let is_stored = images.owners(*id).next().is_some();
+    match is_stored || SharedLimit::new(*bytes_max).admits(tenants, (*tenant, image.size), usage) {
+        true => Ok(()),
+        false => Err(ShareExceeded("the storage for firmware images (artifacts.bytes_max)")),
+    }
+}
+
+/// `owners` names the tenant of each existing entry.
+fn one_more(
+    tenants: &Tenants,
+    tenant: TenantId,
+    (limit, what): (usize, &'static str),
+    owners: impl Iterator<Item = TenantId>,
+) -> Result<(), ShareExceeded> {
+    match SharedLimit::new(limit as u64).admits(tenants, (tenant, 1), owners.map(|owner| (owner, 1))) {
+        true => Ok(()),
+        false => Err(ShareExceeded(what)),
+    }
+}

@@ -1,0 +1,106 @@
+//! The tombstones of one shard: finding them, and the version floors that replace the purged ones (`docs/adr/0074`).
+
+use std::collections::BTreeMap;
+use std::io;
+
+use actors::device::{DeviceState, VersionFloor};
+use actors::id::{DeviceKey, TenantId};
+use actors::rules::is_group;
+use actors::time::Timestamp;
+use actors::wire::codec;
+
+use super::rows::{invalid, Get};
+use crate::raft::machine::Rows;
+use crate::storage::keys::{self, KeyRange, Space};
+use crate::storage::StateView;
+
+const ROW: &[u8] = b"version-floors";
+/// Device rows that one page reads.
+const PAGE_ROWS_MAX: usize = 10_000;
+/// Tombstones of one page.
+const PAGE_TOMBSTONES_MAX: usize = 256;
+
+/// One floor for each tenant that has purged a device, identical on every replica and stored as one row.
+#[derive(Debug, Default)]
+pub struct VersionFloors {
+    floors: BTreeMap<TenantId, VersionFloor>,
+    is_dirty: bool,
+}
+
+impl VersionFloors {
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn read(from: &(impl Get + ?Sized), space: Space) -> io::Result<Self> {
+        let floors = from.get(&space.extra(ROW))?.map(|bytes| codec::decode(&bytes));
+        Ok(Self {
+            floors: floors.transpose().map_err(invalid)?.unwrap_or_default(),
+            is_dirty: false,
+        })
+    }
+
+    pub fn of(&self, tenant: TenantId) -> Option<VersionFloor> {
+        self.floors.get(&tenant).copied()
+    }
+
+    pub fn raise(&mut self, tenant: TenantId, to: &VersionFloor) {
+        self.floors.entry(tenant).or_default().raise(to);
+        self.is_dirty = true;
+    }
+
+    /// Skips the versions that the backed-up cluster may have issued after the backup.
+    pub fn restored(&mut self, now: Timestamp) {
+        self.floors.values_mut().for_each(|floor| floor.restored(now));
+        self.is_dirty |= !self.floors.is_empty();
+    }
+
+    pub fn drain(&mut self, rows: &mut Rows<'_>) {
+        if std::mem::take(&mut self.is_dirty) {
+            rows.put(rows.space.extra(ROW), codec::encode(&self.floors));
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Tombstone {
+    pub key: DeviceKey,
+    /// It has a row of rule state: alarms or notifications.
+    pub has_rule_state: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct TombstonePage {
+    pub tombstones: Vec<Tombstone>,
+    /// The last device read, if more may follow.
+    pub next: Option<DeviceKey>,
+}
+
+/// The tombstones among the devices after `after`. The pseudo-device of a group rule counts once it has no rule state.
+///
+/// # Errors
+/// The disk failed or holds damaged bytes.
+pub fn page(view: &dyn StateView, space: Space, after: Option<&DeviceKey>) -> io::Result<TombstonePage> {
+    let KeyRange { from, to } = space.devices();
+    let from = after.map_or(from, |key| [space.device(key), vec![0]].concat());
+    let (mut page, mut found, mut rows) = (TombstonePage::default(), Vec::new(), 0);
+    let mut damaged = None;
+    view.scan(&from, &to, &mut |row, value| {
+        match codec::decode::<DeviceState>(value) {
+            Ok(state) if state.is_tombstone() => found.extend(keys::parse_device(row)),
+            Ok(_) => {}
+            Err(error) => damaged = Some(invalid(error)),
+        }
+        rows += 1;
+        if rows >= PAGE_ROWS_MAX || found.len() >= PAGE_TOMBSTONES_MAX {
+            page.next = keys::parse_device(row);
+        }
+        page.next.is_none() && damaged.is_none()
+    })?;
+    damaged.map_or(Ok(()), Err)?;
+    for key in found {
+        let has_rule_state = StateView::get(view, &space.rules(&key))?.is_some();
+        if !(has_rule_state && is_group(&key.device)) {
+            page.tombstones.push(Tombstone { key, has_rule_state });
+        }
+    }
+    Ok(page)
+}

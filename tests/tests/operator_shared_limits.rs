@@ -1,0 +1,105 @@
+//! Limits that all tenants share: a tenant that takes all it can leaves capacity for another, and deleted devices
+//! release their rows.
+#![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests run in real time
+
+use std::time::Duration;
+
+use holdfast_tests::clients::dev::Cluster;
+use holdfast_tests::clients::events::Feed;
+use holdfast_tests::clients::http::Http;
+use holdfast_tests::clients::raw::{connect_as, Raw};
+use holdfast_tests::harness::eventually_true;
+use serde_json::json;
+
+const JSON: (&str, &str) = ("Content-Type", "application/json");
+
+/// Creates a tenant and returns a token of it.
+fn tenant(http: &Http, name: &str) -> String {
+    let body = json!({ "name": name }).to_string();
+    http.send("POST", "/api/v1/tenants", &[JSON], body).expect(201);
+    let body = json!({"name": "test", "role": "owner"}).to_string();
+    let created = http.send("POST", "/api/v1/tokens", &[JSON, ("Holdfast-Tenant", name)], body);
+    created.expect(201).json()["token"].as_str().unwrap().to_owned()
+}
+
+/// What `take` gives until it is refused.
+fn exhaust<T>(take: impl FnMut(usize) -> Option<T>) -> Vec<T> {
+    (0..1_000).map_while(take).collect()
+}
+
+#[test]
+fn a_tenant_that_exhausts_a_limit_leaves_the_reservation_of_another() {
+    let cluster = Cluster::up_with(
+        1,
+        &[
+            ("HOLDFAST_ARTIFACTS_BYTES_MAX", "1200"),
+            ("HOLDFAST_LIMITS_EVENT_SUBSCRIBERS_MAX", "12"),
+            ("HOLDFAST_LIMITS_CONNECTIONS_MAX", "24"),
+        ],
+    );
+    let node = cluster.node(1);
+    let (busy, quiet) = (tenant(&cluster.http(1), "busy"), tenant(&cluster.http(1), "quiet"));
+
+    let upload = |token: &str, byte: usize| {
+        let answer = Http::new(node.http, token).send("POST", "/api/v1/artifacts", &[], vec![byte as u8; 100]);
+        assert!(matches!(answer.status, 201 | 409), "{}", answer.json());
+        (answer.status == 201).then_some(())
+    };
+    assert_eq!(exhaust(|number| upload(&busy, number)).len(), 8);
+    assert_eq!(exhaust(|number| upload(&quiet, 100 + number)).len(), 2);
+
+    let subscribe = |token: &str| Feed::try_open(node.http, token, "", None).ok();
+    let subscribers = exhaust(|_| subscribe(&busy));
+    assert_eq!(subscribers.len(), 8);
+    assert_eq!(exhaust(|_| subscribe(&quiet)).len(), 2);
+
+    let connect = |tenant: &str, number: usize| {
+        let (id, mut raw) = (format!("d{number}"), Raw::open(node.mqtt));
+        raw.send(&connect_as(5, &id, Some(&format!("{id}@{tenant}")), None));
+        let (_, body) = raw.next_packet().expect("a CONNACK");
+        (body[1] == 0).then_some(raw)
+    };
+    let connections = exhaust(|number| connect("busy", number));
+    assert_eq!(connections.len(), 20);
+    assert!(connect("quiet", 0).is_some());
+    cluster.assert_no_panic();
+}
+
+/// Five tenants at their own limit of 100 would use all 500 groups of the cluster.
+#[test]
+fn several_tenants_together_leave_enrollment_groups_for_another() {
+    let cluster = Cluster::up(1);
+    let tokens: Vec<String> = (0..6).map(|n| tenant(&cluster.http(1), &format!("t{n}"))).collect();
+    for token in &tokens {
+        let http = Http::new(cluster.node(1).http, token);
+        let created = exhaust(|number| {
+            let answer = http.send("PUT", &format!("/api/v1/enrollments/g{number}"), &[JSON], "{}");
+            (answer.status < 300).then_some(())
+        });
+        // Half of 500, divided by these tenants and `default`.
+        assert!(created.len() >= 35, "{}", created.len());
+    }
+}
+
+#[test]
+fn a_deleted_device_is_purged_and_its_etag_is_not_reused() {
+    let cluster = Cluster::up(1);
+    let (http, path) = (cluster.http(1), "/api/v1/devices/lamp");
+    let first = http.send("PUT", path, &[JSON], "{}").expect(201);
+    http.send("DELETE", path, &[], "").expect(204);
+    eventually_true("the tombstone is purged", Duration::from_secs(200), || {
+        http.metric("holdfast_devices_purged_total") > 0.0
+    });
+    cluster.kill(1);
+    cluster.start(1);
+    let http = cluster.http(1);
+    eventually_true("the shard serves", Duration::from_secs(60), || {
+        http.get(path).status == 404
+    });
+    let second = http.send("PUT", path, &[JSON], "{}").expect(201);
+    assert!(second.json()["version"].as_u64() > Some(2), "{}", second.json());
+    http.send("DELETE", path, &[("If-Match", &first.header("etag"))], "")
+        .expect(412);
+    assert_eq!(http.metric("holdfast_apply_mismatch_total"), 0.0);
+    cluster.assert_no_panic();
+}
