@@ -73,6 +73,8 @@ pub struct TenantPool {
     tenants: watch::Receiver<Arc<Tenants>>,
     usage: Mutex<BTreeMap<TenantId, u64>>,
     released: Notify,
+    /// One queue for each tenant that has ever waited. A release wakes only the head of each.
+    queues: Mutex<BTreeMap<TenantId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// Capacity that a tenant holds until this is dropped.
@@ -90,6 +92,7 @@ impl TenantPool {
             tenants,
             usage: Mutex::default(),
             released: Notify::new(),
+            queues: Mutex::default(),
         })
     }
 
@@ -115,8 +118,10 @@ impl TenantPool {
         Some(TenantPermit { pool, tenant, amount })
     }
 
-    /// Waits until the tenant is within its share.
+    /// Waits until the tenant is within its share, first come, first served among the tenant's callers.
     pub async fn acquire(self: &Arc<Self>, tenant: TenantId, amount: usize) -> TenantPermit {
+        let queue = self.queue(tenant);
+        let _head = queue.lock().await;
         loop {
             // Created first, so that a release between the attempt and the wait is not missed.
             let released = self.released.notified();
@@ -125,6 +130,11 @@ impl TenantPool {
             }
             released.await;
         }
+    }
+
+    fn queue(&self, tenant: TenantId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.entry(tenant).or_default().clone()
     }
 
     fn usage(&self) -> MutexGuard<'_, BTreeMap<TenantId, u64>> {
