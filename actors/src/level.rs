@@ -27,6 +27,8 @@ impl Level {
     pub const IMAGES: Self = Self(1);
     /// Shards write feeds.
     pub const FEEDS: Self = Self(1);
+    /// Shards store the dead letters of routes, and nodes report why notifications fail.
+    pub const DEAD_LETTERS: Self = Self(2);
     /// Devices have alarms, and remember what rules gather.
     pub const RULES: Self = Self(1);
     /// Nodes vouch for the groups that they lead.

@@ -1,6 +1,7 @@
 //! The plain types of what `node` may ask of the cluster; the asking is [`crate::Cluster`].
 
 mod alarms;
+mod dead_letters;
 mod feed;
 mod live;
 mod methods;
@@ -21,6 +22,10 @@ use crate::fitness::Unfit;
 pub use alarms::{
     AlarmPage, AlarmQuery, AlarmTold, DeviceAlarms, DeviceNotices, GroupSums, NoticePage, NoticePlace, NoticeQuery,
     RuleWatch, RULE_GROUPS_MAX,
+};
+pub use dead_letters::{
+    DeadLetter, DeadLetterChange, DeadLetterCount, DeadLetterCounts, DeadLetterHeader, DeadLetterId, DeadLetterPage,
+    DeadLetterQuery, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
 pub use feed::{
     FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FeedRun, CURSOR_NOTE_BYTES_MAX,

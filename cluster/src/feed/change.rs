@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::api::{FeedCursor, FeedGroupKey, FeedPart};
+use crate::api::{DeadLetterChange, FeedCursor, FeedGroupKey, FeedPart, RouteKey};
 
 /// From [`actors::level::Level::FEEDS`] on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,5 +20,10 @@ pub enum FeedChange {
     },
     Forget {
         group: FeedGroupKey,
+    },
+    /// From [`actors::level::Level::DEAD_LETTERS`] on.
+    DeadLetters {
+        route: RouteKey,
+        change: DeadLetterChange,
     },
 }

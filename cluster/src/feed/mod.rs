@@ -7,6 +7,7 @@
 
 pub(crate) mod backlog;
 mod change;
+pub mod dead_letters;
 mod erasing;
 mod groups;
 mod reading;

@@ -197,6 +197,7 @@ pub async fn start(
         feeds,
         doors: OnceLock::new(),
         last_hour: LastHour::default(),
+        delivery_errors: Default::default(),
         policy: config.policy.clone(),
     });
     let asking = Arc::new(Asking {

@@ -6,6 +6,8 @@
 pub mod alarms;
 mod asking;
 pub mod catalog;
+pub mod dead_letters;
+pub mod delivery_errors;
 pub mod devices;
 pub mod driver_contacts;
 pub mod feed;

@@ -14,6 +14,8 @@ use super::alarms::{AwaitRules, ListAlarms, ListNotices, WatchOf};
 use super::catalog::{
     AskAdmin, AskAdminFor, ChangeCatalog, ChangeCatalogFor, Holders, HowFar, ReadAudit, ReportFreshness, WriteNotes,
 };
+use super::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
+use super::delivery_errors::{DeliveryErrors, ListDeliveryErrors, SetDeliveryError};
 use super::devices::{
     CountDevices, Feedback, FindDevices, HandOver, ListDevices, Live, Messages, ReadReceipt, Telemetry,
 };
@@ -29,6 +31,7 @@ use crate::api::{
     AlarmPage, DeviceCount, DevicePage, Doors, FeedPage, FeedbackPage, FoundPage, GroupSums, LivePage, MessagePage,
     MessagesTaken, NoticePage, ReceiptState, ReplicaDigest, RuleWatch, ScrubReport, SharePage, TelemetryPage,
 };
+use crate::api::{DeadLetterCounts, DeadLetterPage};
 use crate::audit::AuditTold;
 use crate::catalog::jobs::Tally;
 use crate::figures::Figures;
@@ -104,6 +107,11 @@ requests! {
     AwaitRules,
     ReportFreshness,
     TallyForDriver,
+    ChangeDeadLetters,
+    ListDeadLetters,
+    CountDeadLetters,
+    SetDeliveryError,
+    ListDeliveryErrors,
 }
 
 one_of! {
@@ -144,6 +152,9 @@ one_of! {
         RuleWatch(RuleWatch),
         Figures(Vec<Figures>),
         Freshness(FreshnessReport),
+        DeadLetters(DeadLetterPage),
+        DeadLetterCounts(DeadLetterCounts),
+        DeliveryErrors(DeliveryErrors),
     }
 }
 

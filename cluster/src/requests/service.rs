@@ -9,6 +9,7 @@ use actors::ports::{CallError, ReplyTo};
 use actors::shell::LivePolicy;
 use tokio::sync::{oneshot, Notify, Semaphore};
 
+use super::delivery_errors::DeliveryErrorLog;
 use super::driver_contacts::DriverContacts;
 use super::rebuilds::Rebuilds;
 use super::scrubbing::Scrubbing;
@@ -59,6 +60,7 @@ pub struct Service {
     /// Where this node takes clients in, beside those that the catalog tells of.
     pub doors: OnceLock<Doors>,
     pub last_hour: LastHour,
+    pub delivery_errors: DeliveryErrorLog,
     /// What devices go by on this node.
     pub policy: LivePolicy,
 }

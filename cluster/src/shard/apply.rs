@@ -26,9 +26,10 @@ use super::rows::{self, Indexed};
 use super::shares;
 use super::tallies::Tallies;
 use super::tombstones::VersionFloors;
-use crate::api::{FeedGroup, FeedGroupKey};
+use crate::api::{DeadLetterChange, DeadLetterCount, FeedGroup, FeedGroupKey, RouteKey};
 use crate::audit::chains::Chains;
 use crate::audit::{Kind, Lane, Record};
+use crate::feed::dead_letters::DeadLetters;
 use crate::feed::{FeedChange, Feeds, Groups};
 use crate::raft::machine::{Apply, FeedEnd, GroupShared, Position, Rows, Telling};
 use crate::raft::types::Applied;
@@ -64,6 +65,7 @@ pub struct ShardApply {
     feeds: Feeds,
     groups: Groups,
     renumbering: Option<Renumbering>,
+    dead_letters: DeadLetters,
     index: Arc<SkipIndex>,
     shard: ShardId,
 }
@@ -83,6 +85,7 @@ impl ShardApply {
             feeds: Feeds::read(&*shared.store, shared.space())?,
             groups: Groups::read(&*shared.store, shared.space())?,
             renumbering: Renumbering::read(&*shared.store, shared.space())?,
+            dead_letters: DeadLetters::read(&*shared.store, shared.space())?,
             index: shared.index.clone(),
             shard: shared.shard,
         })
@@ -119,7 +122,33 @@ impl ShardApply {
         if let (Fit::Fits, Some(Event::Audited(audited))) = (fit, item.events.last()) {
             self.record(item, audited, rows)?;
         }
+        if fit == Fit::Fits && item.events.iter().any(|event| matches!(event, Event::DeviceDeleted)) {
+            self.dead_letters.remove_device(&item.key, rows);
+        }
         Ok(fit)
+    }
+
+    /// The feed retains the records of a deleted device, but they do not become dead letters: nothing would remove them.
+    fn change_dead_letters(
+        &mut self,
+        route: &RouteKey,
+        change: DeadLetterChange,
+        rows: &mut Rows<'_>,
+    ) -> io::Result<bool> {
+        if let DeadLetterChange::Add { letter, .. } = &change {
+            let key = DeviceKey::new(route.0, letter.header.device.clone());
+            let (store, space) = (&*self.store, rows.space);
+            let is_registered = self.cache.with(
+                &key,
+                || rows::load(store, space, &key),
+                |held| (held.state.registration.is_some(), false),
+            )?;
+            // The alarms of groups belong to devices that are never registered.
+            if !is_registered && !actors::rules::is_group(&key.device) {
+                return Ok(false);
+            }
+        }
+        Ok(self.dead_letters.apply(route, change, rows))
     }
 
     /// In the same write as what it tells of, or not at all.
@@ -378,19 +407,24 @@ impl Apply for ShardApply {
         rows.delete_range(rows.space.turns_below(tenant, job, u64::MAX));
     }
 
-    fn change_feeds(&mut self, payload: &[u8], rows: &mut Rows<'_>) -> bool {
-        match codec::decode(payload) {
+    fn change_feeds(&mut self, payload: &[u8], rows: &mut Rows<'_>) -> io::Result<bool> {
+        Ok(match codec::decode(payload) {
             Ok(FeedChange::Begin) => {
                 self.feeds.begin(rows);
                 true
             }
             Ok(FeedChange::Advance { group, at, cursors }) => self.groups.advance(group, at, cursors, rows),
             Ok(FeedChange::Forget { group }) => self.groups.forget(&group, rows),
+            Ok(FeedChange::DeadLetters { route, change }) => self.change_dead_letters(&route, change, rows)?,
             Err(error) => {
                 tracing::error!(shard = %self.shard, %error, "a change of feeds cannot be read");
                 false
             }
-        }
+        })
+    }
+
+    fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
+        self.dead_letters.counts()
     }
 
     fn renumber(&mut self, now: Timestamp, rows: &mut Rows<'_>) -> io::Result<bool> {
@@ -439,6 +473,7 @@ impl Apply for ShardApply {
         self.feeds = Feeds::read(&*self.store, Space { shard, generation })?;
         self.groups = Groups::read(&*self.store, Space { shard, generation })?;
         self.renumbering = Renumbering::read(&*self.store, Space { shard, generation })?;
+        self.dead_letters = DeadLetters::read(&*self.store, Space { shard, generation })?;
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use actors::time::Timestamp;
 use bytes::Bytes;
 
 use super::meta::Position;
-use crate::api::{FeedGroup, FeedGroupKey, FeedRun};
+use crate::api::{DeadLetterCount, FeedGroup, FeedGroupKey, FeedRun};
 use crate::raft::types::Applied;
 use crate::storage::keys::{KeyRange, Space};
 use crate::storage::{StateBatch, StateOp, StateView};
@@ -103,8 +103,13 @@ pub trait Apply: Send + Sync + 'static {
     fn forget(&mut self, _job: (TenantId, JobId), _rows: &mut Rows<'_>) {}
 
     /// Changes feeds, or how far somebody has read them; says whether it did.
-    fn change_feeds(&mut self, _payload: &[u8], _rows: &mut Rows<'_>) -> bool {
-        false
+    fn change_feeds(&mut self, _payload: &[u8], _rows: &mut Rows<'_>) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// The sizes of the routes' dead-letter lists.
+    fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
+        Vec::new()
     }
 
     /// Moves the next devices of a restored shard to unused numbers; says whether more remain.

@@ -89,7 +89,7 @@ impl Core {
                         space: self.space(shard),
                         held: &mut self.held,
                     };
-                    if !self.app.change_feeds(&payload.0[1..], &mut rows) {
+                    if !self.app.change_feeds(&payload.0[1..], &mut rows)? {
                         applied.mismatched.push(0);
                     }
                 }

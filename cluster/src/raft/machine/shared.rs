@@ -18,7 +18,7 @@ use super::digests::Digest;
 use super::meta::GroupMeta;
 use super::mismatched::Mismatched;
 use super::settling::{lock, Core};
-use crate::api::{FeedGroup, FeedGroupKey};
+use crate::api::{DeadLetterCount, FeedGroup, FeedGroupKey};
 use crate::background::Background;
 use crate::raft::types::{LogId, StoredMembership};
 use crate::skip_index::SkipIndex;
@@ -235,6 +235,13 @@ impl GroupShared {
     pub fn feed_groups(&self, tenant: TenantId) -> Vec<(FeedGroupKey, FeedGroup)> {
         let core = self.core();
         core.map(|core| lock(&core).app.feed_groups(tenant)).unwrap_or_default()
+    }
+
+    /// See [`super::Apply::dead_letter_counts`].
+    pub fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
+        let core = self.core();
+        core.map(|core| lock(&core).app.dead_letter_counts())
+            .unwrap_or_default()
     }
 
     /// See [`super::Apply::feed_group`].

@@ -1,0 +1,256 @@
+//! The dead-letter lists of routes in one shard, identical on every replica (`docs/adr/0072`).
+//!
+//! A dead letter has two rows, its header and a copy of its record, so it outlives the feed's retention. Headers are
+//! also kept in memory, where they decide evictions.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use actors::feed::Topic;
+use actors::id::{DeviceKey, TenantId};
+use actors::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{
+    DeadLetter, DeadLetterChange, DeadLetterCount, DeadLetterHeader, DeadLetterId, DeadLetterPage, DeadLetterQuery,
+    RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
+};
+use crate::raft::machine::Rows;
+use crate::storage::keys::{KeyRange, Space};
+use crate::storage::{StateStore, StateView};
+
+/// Followed by `tenant u32 | route | 0`. The value is `(RouteKey, Summary)`.
+const SUMMARIES: &[u8] = b"dead/s/";
+/// Followed by the same and `topic u8 | number u64`. The value is `(RouteKey, DeadLetterId, DeadLetterHeader)`.
+const HEADERS: &[u8] = b"dead/h/";
+/// Keyed like the headers. The value is the record.
+const RECORDS: &[u8] = b"dead/r/";
+
+type HeaderRow = (RouteKey, DeadLetterId, DeadLetterHeader);
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Summary {
+    revision: u64,
+    dropped: u64,
+}
+
+#[derive(Debug, Default)]
+struct List {
+    summary: Summary,
+    headers: BTreeMap<DeadLetterId, DeadLetterHeader>,
+}
+
+#[derive(Debug, Default)]
+pub struct DeadLetters {
+    lists: BTreeMap<RouteKey, List>,
+}
+
+impl DeadLetters {
+    /// # Errors
+    /// The disk failed or holds corrupt data.
+    pub fn read(store: &dyn StateStore, space: Space) -> io::Result<Self> {
+        let (view, mut lists) = (store.view(), BTreeMap::<RouteKey, List>::new());
+        scan(&*view, space.extras(SUMMARIES), |(route, summary)| {
+            lists.entry(route).or_default().summary = summary;
+            true
+        })?;
+        scan(&*view, space.extras(HEADERS), |(route, id, header): HeaderRow| {
+            lists.entry(route).or_default().headers.insert(id, header);
+            true
+        })?;
+        Ok(Self { lists })
+    }
+
+    /// Returns whether the list or dead letter that `change` names existed.
+    pub fn apply(&mut self, route: &RouteKey, change: DeadLetterChange, rows: &mut Rows<'_>) -> bool {
+        match change {
+            DeadLetterChange::Add { revision, letter } => {
+                self.add(route, revision, letter, rows);
+                true
+            }
+            DeadLetterChange::Replay(id) => self.update(route, id, rows, |header| header.is_replaying = true),
+            DeadLetterChange::ReplayFailed { id, at, reason } => self.update(route, Some(id), rows, |header| {
+                (header.is_replaying, header.rejected_at) = (false, at);
+                header.reason.clone_from(&reason);
+            }),
+            DeadLetterChange::Purge(Some(id)) => self.remove(route, id, rows),
+            DeadLetterChange::Purge(None) => self.remove_list(route, rows),
+            DeadLetterChange::RouteRemoved { version } => {
+                let list = self.lists.get(route);
+                list.is_some_and(|list| list.summary.revision <= version) && self.remove_list(route, rows)
+            }
+        }
+    }
+
+    /// Removes the dead letters of a deleted device from every route.
+    pub fn remove_device(&mut self, key: &DeviceKey, rows: &mut Rows<'_>) {
+        let mut found = Vec::new();
+        for (route, list) in self.of_tenant(key.tenant) {
+            let own = list.headers.iter().filter(|(_, header)| header.device == key.device);
+            found.extend(own.map(|(id, _)| (route.clone(), *id)));
+        }
+        for (route, id) in found {
+            self.remove(&route, id, rows);
+        }
+    }
+
+    pub fn counts(&self) -> Vec<DeadLetterCount> {
+        let count = |(route, list): (&RouteKey, &List)| DeadLetterCount {
+            route: route.clone(),
+            revision: list.summary.revision,
+            records: list.headers.len() as u64,
+            replaying: list.headers.values().filter(|header| header.is_replaying).count() as u64,
+            dropped: list.summary.dropped,
+        };
+        self.lists.iter().map(count).collect()
+    }
+
+    fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (&RouteKey, &List)> {
+        let lists = self.lists.range((tenant, String::new())..);
+        lists.take_while(move |(route, _)| route.0 == tenant)
+    }
+
+    fn add(&mut self, route: &RouteKey, revision: u64, letter: DeadLetter, rows: &mut Rows<'_>) {
+        let DeadLetter { id, header, record } = letter;
+        let list = self.lists.entry(route.clone()).or_default();
+        list.summary.revision = list.summary.revision.max(revision);
+        write_summary(route, list.summary, rows);
+        write_header(route, id, &header, rows);
+        rows.put(letter_key(rows.space, RECORDS, route, id), record);
+        list.headers.insert(id, header);
+        while let Some((route, id)) = self.next_eviction(route.0) {
+            if let Some(list) = self.lists.get_mut(&route) {
+                list.summary.dropped += 1;
+                write_summary(&route, list.summary, rows);
+            }
+            self.remove(&route, id, rows);
+        }
+    }
+
+    /// While the tenant exceeds a limit: the oldest dead letter of the route that uses most of that limit.
+    fn next_eviction(&self, tenant: TenantId) -> Option<(RouteKey, DeadLetterId)> {
+        let records: fn(&List) -> u64 = |list| list.headers.len() as u64;
+        let bytes: fn(&List) -> u64 = |list| list.headers.values().map(|header| header.bytes).sum();
+        let (usage, _) = [(records, DEAD_LETTERS_MAX as u64), (bytes, DEAD_LETTER_BYTES_MAX)]
+            .into_iter()
+            .find(|(usage, limit)| self.of_tenant(tenant).map(|(_, list)| usage(list)).sum::<u64>() > *limit)?;
+        let (route, list) = self.of_tenant(tenant).max_by_key(|(_, list)| usage(list))?;
+        let (id, _) = list.headers.iter().min_by_key(|(_, header)| header.stored_at)?;
+        Some((route.clone(), *id))
+    }
+
+    fn update(
+        &mut self,
+        route: &RouteKey,
+        only: Option<DeadLetterId>,
+        rows: &mut Rows<'_>,
+        change: impl Fn(&mut DeadLetterHeader),
+    ) -> bool {
+        let headers = self.lists.get_mut(route).into_iter().flat_map(|list| &mut list.headers);
+        let mut is_found = false;
+        for (id, header) in headers.filter(|(id, _)| only.is_none_or(|only| only == **id)) {
+            change(header);
+            write_header(route, *id, header, rows);
+            is_found = true;
+        }
+        is_found
+    }
+
+    fn remove(&mut self, route: &RouteKey, id: DeadLetterId, rows: &mut Rows<'_>) -> bool {
+        let Some(list) = self.lists.get_mut(route) else {
+            return false;
+        };
+        if list.headers.remove(&id).is_none() {
+            return false;
+        }
+        delete_letter(route, id, rows);
+        if list.headers.is_empty() && list.summary.dropped == 0 {
+            self.remove_list(route, rows);
+        }
+        true
+    }
+
+    fn remove_list(&mut self, route: &RouteKey, rows: &mut Rows<'_>) -> bool {
+        let Some(list) = self.lists.remove(route) else {
+            return false;
+        };
+        list.headers.into_keys().for_each(|id| delete_letter(route, id, rows));
+        rows.delete(rows.space.extra(&list_name(SUMMARIES, route)));
+        true
+    }
+}
+
+/// Reads one page of a route's list. Blocks.
+///
+/// # Errors
+/// The disk failed or holds corrupt data.
+pub fn page(view: &dyn StateView, space: Space, query: &DeadLetterQuery) -> io::Result<DeadLetterPage> {
+    let mut range = space.extras(&list_name(HEADERS, &query.route));
+    range.from = letter_key(
+        space,
+        HEADERS,
+        &query.route,
+        query.from.unwrap_or((Topic::Telemetry, 0)),
+    );
+    let mut letters = Vec::new();
+    scan(view, range, |(_, id, header): HeaderRow| {
+        if header.is_replaying || !query.only_replaying {
+            let record = Vec::new();
+            letters.push(DeadLetter { id, header, record });
+        }
+        letters.len() < query.limit as usize
+    })?;
+    for letter in letters.iter_mut().filter(|_| query.with_records) {
+        let record = view.get(&letter_key(space, RECORDS, &query.route, letter.id))?;
+        letter.record = record.ok_or_else(corrupt)?;
+    }
+    Ok(DeadLetterPage(letters))
+}
+
+fn scan<T: serde::de::DeserializeOwned>(
+    view: &dyn StateView,
+    KeyRange { from, to }: KeyRange,
+    mut each: impl FnMut(T) -> bool,
+) -> io::Result<()> {
+    let mut result = Ok(());
+    view.scan(&from, &to, &mut |_, value| match codec::decode(value) {
+        Ok(row) => each(row),
+        Err(_) => {
+            result = Err(corrupt());
+            false
+        }
+    })?;
+    result
+}
+
+fn corrupt() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "a dead letter of a route is corrupt")
+}
+
+fn write_summary(route: &RouteKey, summary: Summary, rows: &mut Rows<'_>) {
+    let key = rows.space.extra(&list_name(SUMMARIES, route));
+    rows.put(key, codec::encode(&(route, summary)));
+}
+
+fn write_header(route: &RouteKey, id: DeadLetterId, header: &DeadLetterHeader, rows: &mut Rows<'_>) {
+    let key = letter_key(rows.space, HEADERS, route, id);
+    rows.put(key, codec::encode(&(route, id, header)));
+}
+
+fn delete_letter(route: &RouteKey, id: DeadLetterId, rows: &mut Rows<'_>) {
+    for kind in [HEADERS, RECORDS] {
+        rows.delete(letter_key(rows.space, kind, route, id));
+    }
+}
+
+fn list_name(kind: &[u8], (tenant, route): &RouteKey) -> Vec<u8> {
+    [kind, &tenant.0.to_be_bytes(), route.as_bytes(), &[0]].concat()
+}
+
+fn letter_key(space: Space, kind: &[u8], route: &RouteKey, (topic, number): DeadLetterId) -> Vec<u8> {
+    space.extra(&[&list_name(kind, route)[..], &[topic as u8], &number.to_be_bytes()].concat())
+}
+
+#[cfg(test)]
+#[path = "dead_letters_tests.rs"]
+mod tests;

@@ -1,0 +1,99 @@
+//! Requests about the dead letters of routes. From [`Level::DEAD_LETTERS`] on.
+
+use actors::id::ShardId;
+use actors::level::Level;
+use actors::ports::CallError;
+use serde::{Deserialize, Serialize};
+
+use super::protocol::Refused;
+use super::service::barrier;
+use super::{Request, Service};
+use crate::api::{DeadLetterChange, DeadLetterCounts, DeadLetterPage, DeadLetterQuery, RouteKey};
+use crate::feed::{dead_letters, FeedChange};
+use crate::raft::group::{Group, ProposeError};
+
+/// For the shard's leader. Refused if the dead letter does not exist, or if the device of a new one is deleted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ChangeDeadLetters {
+    pub shard: ShardId,
+    pub route: RouteKey,
+    pub change: DeadLetterChange,
+}
+
+impl Request for ChangeDeadLetters {
+    type Answer = Result<(), Refused>;
+
+    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+        let Self { shard, route, change } = self;
+        if service.router.level.get() < Level::DEAD_LETTERS {
+            return Err(CallError::NotLeader { shard, leader: None });
+        }
+        let handle = service.led(shard)?;
+        let change = FeedChange::DeadLetters { route, change };
+        let committed = handle.group.change_feeds(&change).await.map_err(|error| match error {
+            ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
+            ProposeError::NotNow => CallError::NotLeader { shard, leader: None },
+            ProposeError::Unknown => CallError::Unknown,
+        })?;
+        Ok(match committed.mismatched.is_empty() {
+            true => Ok(()),
+            false => Err(Refused("the dead letter or its device does not exist".to_owned())),
+        })
+    }
+
+    fn acts_twice(&self) -> bool {
+        true
+    }
+}
+
+/// For the shard's leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ListDeadLetters {
+    pub shard: ShardId,
+    pub query: DeadLetterQuery,
+}
+
+impl Request for ListDeadLetters {
+    type Answer = DeadLetterPage;
+
+    async fn answer(self, service: &Service) -> Result<DeadLetterPage, CallError> {
+        let Self { shard, query } = self;
+        let handle = service.led(shard)?;
+        barrier(&handle).await?;
+        let read = move || {
+            let (space, view) = handle.group.shared.pinned()?;
+            dead_letters::page(&*view, space, &query)
+        };
+        service.scan(read).await
+    }
+}
+
+/// The sizes of all lists, of all tenants.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CountDeadLetters {
+    /// A linearizable read at this shard's leader. `None`: the applied state of every shard that the node leads.
+    pub shard: Option<ShardId>,
+}
+
+impl Request for CountDeadLetters {
+    type Answer = DeadLetterCounts;
+
+    async fn answer(self, service: &Service) -> Result<DeadLetterCounts, CallError> {
+        let groups: Vec<Group> = match self.shard {
+            Some(shard) => {
+                let handle = service.led(shard)?;
+                barrier(&handle).await?;
+                vec![handle.group]
+            }
+            None => {
+                let groups = service.groups().into_iter();
+                groups.filter(|group| group.role().leading).collect()
+            }
+        };
+        let counts = groups.iter().flat_map(|group| {
+            let counts = group.shared.dead_letter_counts().into_iter();
+            counts.map(|count| (group.shard, count))
+        });
+        Ok(DeadLetterCounts(counts.collect()))
+    }
+}

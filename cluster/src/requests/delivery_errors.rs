@@ -1,0 +1,61 @@
+//! Why notifications to a destination currently fail. The node that sends them, the catalog's leader, keeps this in
+//! memory. From [`actors::level::Level::DEAD_LETTERS`] on for other nodes.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use actors::id::TenantId;
+use actors::ports::CallError;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{Request, Service};
+
+/// Twice the longest backoff of the sender: an error that is not repeated in this time is outdated.
+const RETENTION: Duration = Duration::from_secs(600);
+
+/// By tenant and destination, with the time of the failure.
+#[derive(Default)]
+pub struct DeliveryErrorLog(Mutex<BTreeMap<(TenantId, String), (String, Instant)>>);
+
+/// For the sender's own node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SetDeliveryError {
+    pub tenant: TenantId,
+    pub destination: String,
+    /// `None`: nothing failed in the last attempt.
+    pub reason: Option<String>,
+}
+
+impl Request for SetDeliveryError {
+    type Answer = ();
+
+    async fn answer(self, service: &Service) -> Result<(), CallError> {
+        let mut errors = service.delivery_errors.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (self.tenant, self.destination);
+        errors.retain(|known, (_, at)| *known != key && at.elapsed() < RETENTION);
+        errors.extend(self.reason.map(|reason| (key, (reason, Instant::now()))));
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ListDeliveryErrors(pub TenantId);
+
+/// Reasons by destination.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct DeliveryErrors(pub BTreeMap<String, String>);
+
+impl Request for ListDeliveryErrors {
+    type Answer = DeliveryErrors;
+
+    async fn answer(self, service: &Service) -> Result<DeliveryErrors, CallError> {
+        let errors = service.delivery_errors.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = errors
+            .iter()
+            .filter(|((tenant, _), (_, at))| *tenant == self.0 && at.elapsed() < RETENTION)
+            .map(|((_, destination), (reason, _))| (destination.clone(), reason.clone()));
+        Ok(DeliveryErrors(own.collect()))
+    }
+}
