@@ -18,6 +18,7 @@ import { Drills } from './pages/drills';
 import { RunView } from './pages/drills/run';
 import { Home } from './pages/home';
 import { Jobs, JobView, NewJob } from './pages/jobs';
+import { Routes, RouteView } from './pages/routes';
 import { Rules, RuleView } from './pages/rules';
 import { tenant, to, useRoute } from './route';
 import { SessionOf, useMay, useSession } from './session';
@@ -30,6 +31,7 @@ const VIEWS = [
   { path: 'jobs', label: 'Jobs', needs: 'devices:read' },
   { path: 'alarms', label: 'Alarms', needs: 'devices:read' },
   { path: 'rules', label: 'Rules', needs: 'devices:read' },
+  { path: 'routes', label: 'Routes', needs: 'devices:read' },
   { path: 'cluster', label: 'Cluster', needs: 'cluster:read' },
   { path: 'drills', label: 'Drills', needs: 'cluster:read' },
   { path: 'access', label: 'Access', needs: 'tokens:read' },
@@ -149,6 +151,8 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
       return id ? <AlarmView id={id} /> : <Alarms />;
     case 'rules':
       return id ? <RuleView name={id} /> : <Rules />;
+    case 'routes':
+      return id ? <RouteView name={id} /> : <Routes />;
     case 'cluster':
       return <Cluster />;
     case 'drills':

@@ -322,6 +322,52 @@ groups:
           summary: "The destination of route {{ $labels.route }} takes nothing; records wait in the feed"
           runbook: docs/operations.md#holdfastroutestuck
 
+      - alert: HoldfastRouteShardsBlocked
+        expr: |
+          sum by (job, tenant, route) (holdfast_route_blocked_shards) > 0
+          and sum by (job, tenant, route) (increase(holdfast_route_records_total{outcome="sent"}[15m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Route {{ $labels.route }} delivers from some shards and fails in others"
+          runbook: docs/operations.md#holdfastrouteshardsblocked
+
+      - alert: HoldfastRouteDeadLetters
+        expr: |
+          sum by (job, tenant, route) (holdfast_route_dead_letters) > 0
+          or sum by (job, tenant, route) (increase(holdfast_route_records_total{outcome="refused"}[15m])) > 0
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Route {{ $labels.route }} skipped records that its destination rejected"
+          runbook: docs/operations.md#holdfastroutedeadletters
+
+      - alert: HoldfastRouteDeadLettersDropped
+        expr: |
+          sum by (job, tenant, route) (holdfast_route_dead_letters_dropped) > 0
+          or sum by (job, tenant, route) (increase(holdfast_route_dead_letters_unstored_total[1h])) > 0
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Route {{ $labels.route }} skipped records that are not in its dead-letter list"
+          runbook: docs/operations.md#holdfastroutedeadlettersdropped
+
+      - alert: HoldfastRouteMissedRecords
+        expr: sum by (job, tenant, route) (increase(holdfast_route_records_total{outcome="missed"}[1h])) > 0
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Feed retention removed records before route {{ $labels.route }} delivered them"
+          runbook: docs/operations.md#holdfastroutemissedrecords
+
+      - alert: HoldfastNotificationsFailing
+        expr: sum by (job) (increase(holdfast_notices_total{outcome=~"failed|dead"}[10m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Notifications of alarms are not delivered"
+          runbook: docs/operations.md#holdfastnotificationsfailing
+
       - alert: HoldfastConfigRefused
         expr: increase(holdfast_config_reloads_total{result="refused"}[15m]) > 0
         for: 0s

@@ -236,6 +236,7 @@ const scenarios = {
       ['alarms', 'Alarms'],
       ['rules', 'Rules'],
       ['rules/new', 'New rule'],
+      ['routes', 'Routes'],
       ['cluster', 'Cluster'],
       ['drills', 'Drills and runs'],
       ['access', 'Access'],

@@ -449,3 +449,70 @@ tests:
             exp_annotations:
               summary: The destination of route hot takes nothing; records wait in the feed
               runbook: docs/operations.md#holdfastroutestuck
+
+  - name: a route skips or misses records
+    interval: 1m
+    input_series:
+      - series: 'holdfast_route_blocked_shards{job="holdfast", instance="a", tenant="default", route="hot"}'
+        values: '0x5 1x35'
+      - series: 'holdfast_route_records_total{job="holdfast", instance="a", tenant="default", route="hot", outcome="sent"}'
+        values: '0+100x40'
+      - series: 'holdfast_route_records_total{job="holdfast", instance="a", tenant="default", route="hot", outcome="missed"}'
+        values: '0x5 9x35'
+      - series: 'holdfast_route_dead_letters{job="holdfast", instance="a", tenant="default", route="hot"}'
+        values: '0x5 3x35'
+      - series: 'holdfast_route_dead_letters_dropped{job="holdfast", instance="a", tenant="default", route="hot"}'
+        values: '0x5 2x35'
+      - series: 'holdfast_notices_total{job="holdfast", instance="a", outcome="failed"}'
+        values: '0x5 1+1x35'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: HoldfastRouteShardsBlocked
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: HoldfastRouteShardsBlocked
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: default, route: hot }
+            exp_annotations:
+              summary: Route hot delivers from some shards and fails in others
+              runbook: docs/operations.md#holdfastrouteshardsblocked
+      - eval_time: 4m
+        alertname: HoldfastRouteDeadLetters
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: HoldfastRouteDeadLetters
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: default, route: hot }
+            exp_annotations:
+              summary: Route hot skipped records that its destination rejected
+              runbook: docs/operations.md#holdfastroutedeadletters
+      - eval_time: 4m
+        alertname: HoldfastRouteDeadLettersDropped
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: HoldfastRouteDeadLettersDropped
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: default, route: hot }
+            exp_annotations:
+              summary: Route hot skipped records that are not in its dead-letter list
+              runbook: docs/operations.md#holdfastroutedeadlettersdropped
+      - eval_time: 4m
+        alertname: HoldfastRouteMissedRecords
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: HoldfastRouteMissedRecords
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: default, route: hot }
+            exp_annotations:
+              summary: Feed retention removed records before route hot delivered them
+              runbook: docs/operations.md#holdfastroutemissedrecords
+      - eval_time: 4m
+        alertname: HoldfastNotificationsFailing
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: HoldfastNotificationsFailing
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: Notifications of alarms are not delivered
+              runbook: docs/operations.md#holdfastnotificationsfailing

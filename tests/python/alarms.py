@@ -339,7 +339,7 @@ def groups() -> None:
 
 
 def refused() -> None:
-    """What a receiver never takes is dead, and can be sent again; rules that are gone tell that their alarms are over."""
+    """A notification is dead only if the receiver accepts others, and can be replayed; deleted rules end their alarms."""
     hook = NoticeHook()
     pager(hook, "picky")
     device = register(f"{NAME}-a")
@@ -350,7 +350,21 @@ def refused() -> None:
     def dead() -> Any:
         return http("GET", "/api/v1/deliveries?state=dead")[1]["items"]
 
+    attempts: list[Any] = []
+
+    def rejects_hot(notification: Any) -> bool:
+        attempts.append(notification)
+        return bool(notification["data"]["rule"] == "hot")
+
+    hook.refuses = rejects_hot
+    eventually("it is retried", lambda: len(attempts) >= 2)
+    waiting = http("GET", "/api/v1/deliveries")[1]["items"]
+    assert [item["state"] for item in waiting] == ["waiting"] and "422" in waiting[0]["reason"], waiting
+    rule("other", {"raise": "body.other", "then": [{"webhook": "picky"}]})
+    send(register(f"{NAME}-other"), b'{"other": true}')
     found = eventually("it is dead", dead)
+    assert [notice["rule"] for notice in hook.read()] == ["other"], hook.notices
+    hook.notices.clear()
     assert "422" in found[0]["reason"] and found[0]["to"] == "webhook/picky", found
     hook.refuses = lambda _: False
     assert http("POST", f"/api/v1/deliveries/{found[0]['id']}/replay")[0] == 204

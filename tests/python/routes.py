@@ -146,7 +146,7 @@ class Hook:
                 if hook.bodies.setdefault(identity, body) != body:
                     hook.faults.append("two requests have one id")
                 records = json.loads(body)
-                is_refused = any(hook.refuses(record) for record in records)
+                is_refused = any(map(hook.refuses, records if isinstance(records, list) else [records]))
                 if not is_refused:
                     hook.batches.put(records)
                 self.send_response(422 if is_refused else 204)

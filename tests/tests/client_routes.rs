@@ -42,6 +42,38 @@ fn a_route_says_why_it_is_not_let_in() {
     play("sign_in");
 }
 
+#[track_caller]
+fn play_failure(nodes: u16, name: &str) {
+    let cluster = Cluster::up(nodes);
+    python::run(&cluster, "route_failures.py", name);
+    cluster.assert_no_panic();
+}
+
+#[test]
+fn a_destination_that_rejects_everything_is_down() {
+    play_failure(1, "rejects_all");
+}
+
+#[test]
+fn skipped_records_are_kept_and_can_be_replayed() {
+    play_failure(3, "dead_letters");
+}
+
+#[test]
+fn a_route_authenticates_with_scram() {
+    play_failure(1, "scram");
+}
+
+#[test]
+fn a_route_stays_within_the_limits_of_a_kafka_cluster() {
+    play_failure(1, "kafka_limits");
+}
+
+#[test]
+fn added_partitions_move_a_device_once() {
+    play_failure(1, "more_partitions");
+}
+
 /// Mistakes are named, others' destinations are not, and what was there before a reload is gone after it.
 #[test]
 fn wrong_routes_are_refused_in_words() {
@@ -101,6 +133,16 @@ fn wrong_routes_are_refused_in_words() {
     );
     fs::write(&file, "name = \"a\"\nfeed = \"telemetry\"\nto = \"pager\"\n").unwrap();
     assert_eq!(run(&["put", file.to_str().unwrap()]).0, 0);
+    for (args, expected_code, expected) in [
+        (&["list", "a"][..], 0, "REASON"),
+        (&["replay", "a"], 0, "queued for replay: 0"),
+        (&["purge", "a", "telemetry-0-7"], 65, "no dead letter"),
+        (&["purge", "a", ".."], 65, "not the id"),
+        (&["show", "b", "telemetry-0-7"], 65, "no route"),
+    ] {
+        let (code, said) = run(&[&["dead-letters"], args].concat());
+        assert!(code == expected_code && said.contains(expected), "{args:?}: {said}");
+    }
     let (code, said) = run(&["list"]);
     assert!(code == 0 && said.contains("pager"), "{said}");
 

@@ -180,6 +180,37 @@ export interface Alarm {
   steps: { at: string; change: string; by: string; note: string }[];
 }
 
+export interface RouteStatus {
+  name: string;
+  feed: string;
+  where: string | null;
+  to: string;
+  behind: number | null;
+  sent: number;
+  missed: number;
+  refused: number;
+  dead_letters: number | null;
+  dead_letters_dropped: number | null;
+  last_success_at: string | null;
+  last_error: string | null;
+}
+
+export interface DeadLetter {
+  id: string;
+  device: string;
+  rejected_at: string;
+  reason: string;
+  replaying: boolean;
+  event?: unknown;
+}
+
+export interface DeadLetterPage {
+  items: DeadLetter[];
+  next: string | null;
+  total: number;
+  dropped: number;
+}
+
 export interface Rule {
   name: string;
   updated_at: string;

@@ -32,6 +32,8 @@ pub type Destinations = BTreeMap<String, Arc<Destination>>;
 pub struct Destination {
     pub place: Place,
     pub user: Option<String>,
+    /// For Kafka. `None`: negotiated with the broker.
+    pub sasl_mechanism: Option<SaslMechanism>,
     /// A password, or what a webhook's requests are signed with.
     pub secret: Option<Secret>,
     /// Who vouches for it. `None`: those whom the machine believes.
@@ -42,6 +44,27 @@ pub struct Destination {
     pub plaintext: bool,
     /// Who writes, and to whom; there for mail.
     pub mail: Option<Mail>,
+}
+
+/// How a route authenticates to Kafka.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SaslMechanism {
+    Plain,
+    ScramSha256,
+    ScramSha512,
+}
+
+impl SaslMechanism {
+    /// In the order of negotiation: PLAIN is only sent to a broker that offers it.
+    pub const ALL: [Self; 3] = [Self::Plain, Self::ScramSha512, Self::ScramSha256];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "PLAIN",
+            Self::ScramSha256 => "SCRAM-SHA-256",
+            Self::ScramSha512 => "SCRAM-SHA-512",
+        }
+    }
 }
 
 /// Addresses, perhaps with names: `Pump watch <pumps@example.com>`.

@@ -119,7 +119,7 @@ pub struct Told {
     /// The feed kept them no longer.
     #[serde(skip_serializing_if = "is_zero")]
     pub missed: u64,
-    /// The destination will never take them.
+    /// The destination rejected them while it accepted others, and they were skipped.
     #[serde(skip_serializing_if = "is_zero")]
     pub refused: u64,
     /// When the destination last took some.
@@ -173,8 +173,9 @@ impl Note {
     }
 }
 
-/// As much of a reason as a note has room for.
+/// As much of a reason as a note has room for. It can quote a broker, so control characters are replaced.
 pub fn shortened(mut reason: String) -> String {
+    reason = reason.replace(char::is_control, " ");
     reason.truncate(reason.floor_char_boundary(ERROR_BYTES_MAX));
     reason
 }
@@ -239,7 +240,7 @@ mod tests {
         assert_eq!(Note::read(""), Note::default());
         let loud = Note {
             told: Told {
-                error: Some(shortened("\u{1}".repeat(5_000))),
+                error: Some("\u{1}".repeat(5_000)),
                 ..note.told.clone()
             },
             ..note

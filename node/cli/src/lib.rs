@@ -16,6 +16,7 @@ pub mod cluster;
 mod configuration;
 pub mod console;
 mod csv;
+mod dead_letters;
 mod delivery;
 pub mod demo;
 mod device;

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Value};
 
+use super::dead_letters::{self, DeadLetterCommand};
 use super::device::{call, escape, show_device, shown, Target, JSON};
 use super::failure::{Exit, Failure};
 use super::job::document;
@@ -45,7 +46,10 @@ pub enum RouteCommand {
     /// Show one route
     #[command(after_help = "Example:\n  holdfast route show hot --output json")]
     Show(OneRoute),
-    /// Delete a route, and how far it had come
+    /// List, replay and purge the records that a destination rejected
+    #[command(subcommand, alias = "dead-letter", alias = "dlq")]
+    DeadLetters(DeadLetterCommand),
+    /// Delete a route with its offsets and dead letters
     #[command(after_help = "Example:\n  holdfast route delete hot")]
     Delete(OneRoute),
 }
@@ -86,6 +90,7 @@ pub async fn run(command: RouteCommand, output: Output) -> Result<(), Failure> {
                         "SENT",
                         "MISSED",
                         "REFUSED",
+                        "DEAD LETTERS",
                         "LAST SUCCESS",
                         "LAST ERROR",
                     ];
@@ -98,6 +103,7 @@ pub async fn run(command: RouteCommand, output: Output) -> Result<(), Failure> {
             let answer = call(&one.target, Method::GET, &path(&one.name), vec![], None).await?;
             show_device(output, &answer.body);
         }
+        RouteCommand::DeadLetters(command) => dead_letters::run(command, output).await?,
         RouteCommand::Delete(one) => {
             call(&one.target, Method::DELETE, &path(&one.name), vec![], None).await?;
             match output {
@@ -119,7 +125,17 @@ fn row(route: &Value) -> Vec<String> {
         .map_or("?".to_owned(), |behind| behind.to_string());
     let mut row: Vec<String> = ["name", "feed", "to"].map(|field| shown(&route[field])).into();
     row.push(behind);
-    row.extend(["sent", "missed", "refused", "last_success_at", "last_error"].map(|field| shown(&route[field])));
+    row.extend(
+        [
+            "sent",
+            "missed",
+            "refused",
+            "dead_letters",
+            "last_success_at",
+            "last_error",
+        ]
+        .map(|field| shown(&route[field])),
+    );
     row
 }
 
@@ -131,11 +147,22 @@ mod tests {
     fn a_row_says_how_far_a_route_has_come() {
         let route = json!({
             "name": "hot", "feed": "telemetry", "to": "pager", "behind": null, "sent": 3, "missed": 0, "refused": 0,
-            "last_success_at": null, "last_error": "it answers 500",
+            "dead_letters": 2, "last_success_at": null, "last_error": "it answers 500",
         });
         assert_eq!(
             row(&route),
-            ["hot", "telemetry", "pager", "?", "3", "0", "0", "", "it answers 500"]
+            [
+                "hot",
+                "telemetry",
+                "pager",
+                "?",
+                "3",
+                "0",
+                "0",
+                "2",
+                "",
+                "it answers 500"
+            ]
         );
     }
 }

@@ -2,10 +2,12 @@
 
 use actix_web::{web, HttpResponse};
 use actors::device::Command;
-use actors::id::DeviceKey;
+use actors::id::{DeviceKey, ShardId};
+use actors::level::Level;
 use actors::rules::{Owed, RuleAsk, Settled};
 use cluster::api::NoticeQuery;
 use cluster::requests::alarms::ListNotices;
+use cluster::requests::delivery_errors::ListDeliveryErrors;
 use node_base::stamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -33,6 +35,7 @@ pub struct DeliveryView {
     pub to: String,
     pub since: String,
     pub died_at: Option<String>,
+    /// Why it is dead, or why the last attempt at its destination failed.
     pub reason: Option<String>,
 }
 
@@ -97,6 +100,16 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
     }
     let has_more = items.len() > most;
     items.truncate(most);
+    let backend = &context.app.backend;
+    let sender = backend.leader(ShardId::CATALOG);
+    if let Some(sender) = sender.filter(|_| waiting && backend.level() >= Level::DEAD_LETTERS) {
+        // The list is useful without the reasons.
+        let errors = context.ask(sender, ListDeliveryErrors(context.tenant)).await;
+        let errors = errors.unwrap_or_default().0;
+        for item in items.iter_mut().filter(|item| item.reason.is_none()) {
+            item.reason = errors.get(&item.to).cloned();
+        }
+    }
     Ok(HttpResponse::Ok().json(DeliveryList { items, has_more }))
 }
 

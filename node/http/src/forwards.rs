@@ -18,6 +18,7 @@ use utoipa::ToSchema;
 
 use super::body::{Body, JSON};
 use super::context::Context;
+use super::dead_letters;
 use super::feeds::{ask, ends, Ends};
 use super::membership::admin;
 use super::problem::{Ask, Kind, Problem};
@@ -61,8 +62,14 @@ pub struct RouteView {
     pub sent: u64,
     /// Records that the feed kept no longer when the route came to them.
     pub missed: u64,
-    /// Records that the destination refused for good.
+    /// Records that were skipped because the destination rejected them while it accepted others.
     pub refused: u64,
+    /// Skipped records that can be replayed; null where a shard did not answer.
+    pub dead_letters: Option<u64>,
+    /// Dead letters evicted from a full list since it was last purged; null where a shard did not answer.
+    pub dead_letters_dropped: Option<u64>,
+    /// `ok`, or `down` while delivery fails in any shard.
+    pub state: &'static str,
     /// When the destination last took some.
     pub last_success_at: Option<String>,
     /// Why it takes none now.
@@ -93,9 +100,13 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
     };
     let groups: BTreeMap<_, _> = groups.into_iter().collect();
     let ends = ends(&context, groups.values().flat_map(|group| &group.cursors)).await;
+    let totals = match all.is_empty() {
+        true => None,
+        false => dead_letters::totals(&context).await,
+    };
     let view = |(name, definition): &(&str, &std::sync::Arc<Definition>)| {
         let group = groups.get(&route::group(context.tenant, name));
-        view(name, definition, group, &ends)
+        view(name, definition, group, &ends, totals.as_ref())
     };
     let items = all.iter().filter_map(view).collect();
     Ok(HttpResponse::Ok().json(RouteList { items }))
@@ -117,7 +128,8 @@ async fn show(context: &Context, name: &str) -> Result<HttpResponse, Problem> {
         .finish(context.app.backend.feed_group(group, context.left()), Ask::Read)
         .await?;
     let ends = ends(context, group.iter().flat_map(|group| &group.cursors)).await;
-    let view = view(name, definition, group.as_ref(), &ends);
+    let totals = dead_letters::totals(context).await;
+    let view = view(name, definition, group.as_ref(), &ends, totals.as_ref());
     Ok(HttpResponse::Ok().json(view.ok_or_else(|| missing(name))?))
 }
 
@@ -159,6 +171,10 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
         let detail = format!("{}; remove some", ShareExceeded("the cluster's routes"));
         return Err(Problem::new(Kind::ClusterConflict, detail));
     }
+    if former.is_none() {
+        // Left by a deleted route of this name.
+        dead_letters::remove_list(&context, &name, definitions.version).await?;
+    }
     let is_new = former.is_none_or(|former| former.feed != wanted.feed);
     if is_new {
         begin(&context, &name, read.topic, wanted.from).await?;
@@ -176,11 +192,12 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
 
 #[utoipa::path(delete, path = "/api/v1/routes/{name}", tag = "feeds", operation_id = "deleteRoute",
     params(("name" = String, Path, description = "Route")),
-    responses((status = 204, description = "Nothing more is sent, and it is forgotten how far the route had come"),
+    responses((status = 204, description = "Nothing more is sent, and the route's offsets and dead letters are removed"),
         (status = 404, description = "The tenant has no such route")))]
 pub async fn delete(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
     let at = key(&context, &name);
     admin(&context, Box::new(DefinitionChange::Remove { at })).await?;
+    // The leader of each shard removes the dead letters when it sees this change.
     let group = route::group(context.tenant, &name);
     // Where that fails the place stays among the groups, and does no harm: a new route sets its own.
     let _ = context.app.backend.move_group(group, None, context.left()).await;
@@ -244,7 +261,16 @@ fn of(definition: &Definition) -> Option<Route> {
     serde_json::from_str(&definition.text).ok()
 }
 
-fn view(name: &str, definition: &Definition, group: Option<&FeedGroup>, ends: &Ends) -> Option<RouteView> {
+fn view(
+    name: &str,
+    definition: &Definition,
+    group: Option<&FeedGroup>,
+    ends: &Ends,
+    dead_letters: Option<&BTreeMap<String, (u64, u64)>>,
+) -> Option<RouteView> {
+    let (dead_letters, dead_letters_dropped) = dead_letters
+        .map(|all| all.get(name).copied().unwrap_or_default())
+        .unzip();
     let route = of(definition)?;
     let parts = group.iter().flat_map(|group| &group.cursors);
     let parts: Vec<_> = parts.filter(|((topic, _), _)| topic.name() == route.feed).collect();
@@ -267,6 +293,9 @@ fn view(name: &str, definition: &Definition, group: Option<&FeedGroup>, ends: &E
         sent: told.sent,
         missed: told.missed,
         refused: told.refused,
+        dead_letters,
+        dead_letters_dropped,
+        state: if told.error.is_some() { "down" } else { "ok" },
         last_success_at: told.taken_at.map(|at| stamp::text(Timestamp(at))),
         last_error: told.error,
     })

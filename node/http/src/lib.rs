@@ -20,6 +20,7 @@ mod context;
 mod copies;
 mod credentials;
 mod cursor;
+mod dead_letters;
 mod deliveries;
 mod devices;
 mod dps;

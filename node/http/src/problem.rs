@@ -82,6 +82,7 @@ kinds! {
     JobNotFound = 404 "job-not-found" "The tenant has no such job";
     ConfigurationNotFound = 404 "configuration-not-found" "The tenant has no such standing configuration";
     GroupNotFound = 404 "group-not-found" "The tenant has no such consumer group";
+    DeadLetterNotFound = 404 "dead-letter-not-found" "The route has no such dead letter";
     RouteNotFound = 404 "route-not-found" "The tenant has no such route";
     RuleNotFound = 404 "rule-not-found" "The tenant has no such rule or table";
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notice";

@@ -11,6 +11,7 @@ use node_base::access::permission::Permission::*;
 use utoipa::OpenApi;
 
 use super::auth::{authenticate, guard, Needs};
+use super::dead_letters;
 use super::problem::{Kind, Problem};
 use super::{
     alarms, artifacts, audit, azure, backups, cluster, configurations, console, copies, credentials, deliveries,
@@ -144,6 +145,16 @@ resources! { ApiPaths describes API, api, "/api",
         put Token(MessagesWrite) => forwards::put,
         delete Token(MessagesWrite) => forwards::delete
     }
+    "/v1/routes/{name}/dead-letters" {
+        get Token(DevicesRead) => dead_letters::list,
+        delete Token(MessagesWrite) => dead_letters::purge
+    }
+    "/v1/routes/{name}/dead-letters/replay" { post Token(MessagesWrite) => dead_letters::replay }
+    "/v1/routes/{name}/dead-letters/{id}" {
+        get Token(DevicesRead) => dead_letters::get,
+        delete Token(MessagesWrite) => dead_letters::purge_one
+    }
+    "/v1/routes/{name}/dead-letters/{id}/replay" { post Token(MessagesWrite) => dead_letters::replay_one }
     "/v1/rules" { get Token(DevicesRead) => rules::list }
     "/v1/rules/{name}" {
         get Token(DevicesRead) => rules::get,

@@ -30,6 +30,8 @@ pub struct Batch {
     pub next: u64,
     /// Numbers of those that the destination has, also of earlier attempts.
     pub taken: BTreeSet<u64>,
+    /// Records before `next` that are left out because they are corrupt.
+    pub corrupt: u64,
 }
 
 /// Which records are wanted, and as what.
@@ -62,6 +64,7 @@ impl Batch {
     pub fn of(page: &FeedPage, wanted: Wanted<'_>, bounds: Bounds, taken: BTreeSet<u64>) -> Self {
         let (mut items, mut bytes, mut next) = (Vec::new(), 0, page.next());
         let Wanted { source, condition, .. } = wanted;
+        let mut corrupt = 0;
         for (number, stored) in page.records() {
             if number > bounds.last {
                 next = number;
@@ -73,6 +76,7 @@ impl Batch {
                 Err(_) if stored.is_empty() => continue,
                 Err(error) => {
                     tracing::error!(shard = %source.shard, number, %error, "a record of a feed cannot be read");
+                    corrupt += 1;
                     continue;
                 }
             };
@@ -103,6 +107,18 @@ impl Batch {
             items,
             next,
             taken,
+            corrupt,
+        }
+    }
+
+    /// One record, sent outside the order of the feed.
+    pub fn single(source: Source, item: Item) -> Self {
+        Self {
+            source,
+            next: item.number + 1,
+            items: vec![item],
+            taken: BTreeSet::new(),
+            corrupt: 0,
         }
     }
 

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::carrier::carry;
+use super::dead_letters;
 use super::route::{Place, Route};
 
 /// Shards that this node leads.
@@ -51,6 +52,8 @@ pub struct Courier {
     leaving: BTreeMap<ShardId, (Task, Instant)>,
     /// Since when somebody else has a shard that this node leads.
     waits: BTreeMap<ShardId, Instant>,
+    /// Sends dead letters again.
+    replay: Option<JoinHandle<()>>,
     looked_at: Option<Instant>,
     wrote_at: Instant,
     is_defined: Box<dyn Fn() -> bool>,
@@ -72,6 +75,7 @@ pub async fn run(
         tasks: BTreeMap::new(),
         leaving: BTreeMap::new(),
         waits: BTreeMap::new(),
+        replay: None,
         looked_at: None,
         wrote_at: Instant::now(),
         is_defined,
@@ -109,6 +113,8 @@ impl Courier {
         self.break_off();
         self.revive();
         self.route.tell_behind();
+        self.route.close_idle_connections();
+        self.start_replay();
         let is_new = |shard: &&ShardId| !self.tasks.contains_key(shard) && !self.leaving.contains_key(shard);
         let wanted: Vec<ShardId> = led.iter().filter(is_new).copied().collect();
         let has_left = self.leaving.values().any(|(task, _)| task.handle.is_finished());
@@ -288,12 +294,21 @@ impl Courier {
         }
     }
 
+    fn start_replay(&mut self) {
+        if self.replay.as_ref().is_none_or(JoinHandle::is_finished) {
+            let shards = self.route.replays.borrow_mut().remove(&self.route.key());
+            self.replay =
+                shards.map(|shards| tokio::task::spawn_local(dead_letters::replay(self.route.clone(), shards)));
+        }
+    }
+
     fn break_off(&self) {
         let late = self.leaving.values().filter(|(_, until)| *until <= Instant::now());
         late.for_each(|(task, _)| task.handle.abort());
     }
 
     async fn end(mut self) {
+        self.replay.take().inspect(JoinHandle::abort);
         let shards: Vec<ShardId> = self.tasks.keys().copied().collect();
         shards.into_iter().for_each(|shard| self.leave(shard));
         let until = Instant::now() + LAST_BATCH;
@@ -306,6 +321,7 @@ impl Courier {
             }
         }
         self.route.figures.behind.set(0.0);
+        self.route.figures.blocked.set(0.0);
         let group = self.route.backend.feed_group(self.route.group(), LAST_DEADLINE).await;
         let group = group.ok().flatten().unwrap_or_default();
         if !(self.is_defined)() {

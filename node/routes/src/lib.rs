@@ -8,8 +8,10 @@
 mod batch;
 mod carrier;
 mod courier;
+mod dead_letters;
 mod notices;
 mod outlet;
+mod rejection;
 mod route;
 mod service;
 mod trouble;

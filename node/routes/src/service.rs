@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::courier::{self, Led};
+use super::dead_letters::{self, PendingReplays};
 use super::notices;
 use super::outlet::{Naming, Way};
 use super::route::{Figures, Route};
@@ -112,6 +113,7 @@ struct Office {
     config: RoutesConfig,
     me: Me,
     room: Room,
+    replays: PendingReplays,
     led: watch::Sender<Led>,
     running: BTreeMap<DefinitionKey, Running>,
     /// What the couriers were started by, once all of them go by it.
@@ -125,11 +127,14 @@ async fn follow(config: RoutesConfig, destinations: watch::Receiver<Arc<Destinat
             run: rand::random(),
         },
         room: Room::default(),
+        replays: PendingReplays::default(),
         led: watch::channel(Led::default()).0,
         running: BTreeMap::new(),
         settled: None,
         config,
     };
+    let monitor = dead_letters::monitor(office.config.backend.clone(), office.replays.clone());
+    let monitor = tokio::task::spawn_local(monitor);
     loop {
         office.look(&destinations.borrow().clone());
         tokio::select! {
@@ -138,6 +143,7 @@ async fn follow(config: RoutesConfig, destinations: watch::Receiver<Arc<Destinat
             () = grid::sleep(if office.running.is_empty() { IDLE_LOOK } else { LOOK }) => {}
         }
     }
+    monitor.abort();
     office.running.values().for_each(|running| running.stop.cancel());
     for (_, running) in office.running {
         let _ = running.task.await;
@@ -215,6 +221,7 @@ impl Office {
             tenant,
             figures: Figures::of(name_of(tenants, tenant), &name),
             name,
+            revision: plan.revision,
             topic: read.topic,
             condition: read.condition,
             begin: defined.from,
@@ -227,6 +234,9 @@ impl Office {
             backend: backend.clone(),
             places: Default::default(),
             idle: Default::default(),
+            accepted_at: Default::default(),
+            is_rejecting: Default::default(),
+            replays: self.replays.clone(),
         };
         let (stop, at) = (CancellationToken::new(), key.clone());
         let is_defined = Box::new(move || backend.definitions().get(&at).is_some());

@@ -13,15 +13,16 @@ use super::reader::{Reader, Row};
 use super::security::{read_small, SECRET_BYTES_MAX};
 use super::settings::Setting;
 use super::{schema, NodeConfig};
-use crate::destinations::{signing_key, Destination, Destinations, Mail, Place};
+use crate::destinations::{signing_key, Destination, Destinations, Mail, Place, SaslMechanism};
 use crate::identity::Mode;
 use crate::tls;
 
 pub const SECTION: &str = "destinations";
 const DESTINATIONS_MAX: usize = 100;
-const FIELDS: [&str; 8] = [
+const FIELDS: [&str; 9] = [
     "url",
     "user",
+    "sasl_mechanism",
     "secret_file",
     "ca_file",
     "tenants",
@@ -139,7 +140,9 @@ impl One<'_, '_> {
             _ => {}
         }
         let mail = self.mail(&place);
+        let sasl_mechanism = self.sasl_mechanism(&place, user.is_some());
         Some(Destination {
+            sasl_mechanism,
             plaintext,
             mail,
             place,
@@ -148,6 +151,19 @@ impl One<'_, '_> {
             roots,
             tenants,
         })
+    }
+
+    fn sasl_mechanism(&mut self, place: &Place, has_user: bool) -> Option<SaslMechanism> {
+        let name = self.text("sasl_mechanism")?;
+        if !matches!(place, Place::Kafka { .. }) || !has_user {
+            self.refuse("sasl_mechanism", "applies only to a Kafka destination with a user");
+        }
+        let mut all = SaslMechanism::ALL.into_iter();
+        let mechanism = all.find(|mechanism| mechanism.name().eq_ignore_ascii_case(&name));
+        if mechanism.is_none() {
+            self.refuse("sasl_mechanism", "must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512");
+        }
+        mechanism
     }
 
     /// Who writes and who is written to; `None` where that makes no sense, or beside a recorded problem.

@@ -167,11 +167,19 @@ metrics_table! {
     AMQP_EVENTS Counter "holdfast_amqp_events_total" [] "records"
         "Records of feeds that AMQP clients were told.";
     ROUTE_RECORDS Counter "holdfast_route_records_total" ["tenant", "route", "outcome"] "records"
-        "Records of a route: sent, missed (the feed kept them no longer) or refused (the destination never takes them).";
+        "Records of a route: sent, missed (removed by feed retention before delivery) or refused (rejected by the destination and skipped).";
     ROUTE_FAILURES Counter "holdfast_route_failures_total" ["tenant", "route"] "failures"
         "Times a route's destination took nothing.";
     ROUTE_BEHIND Gauge "holdfast_route_behind" ["tenant", "route"] "records"
         "Records that the route has still to look at, in the shards that this node leads.";
+    ROUTE_BLOCKED_SHARDS Gauge "holdfast_route_blocked_shards" ["tenant", "route"] "shards"
+        "Shards that this node leads in which the route's last delivery attempt failed.";
+    ROUTE_DEAD_LETTERS Gauge "holdfast_route_dead_letters" ["tenant", "route"] "records"
+        "Records in the route's dead-letter list, in the shards that this node leads.";
+    ROUTE_DEAD_LETTERS_DROPPED Gauge "holdfast_route_dead_letters_dropped" ["tenant", "route"] "records"
+        "Dead letters evicted from a full list since it was last purged, in the shards that this node leads.";
+    ROUTE_DEAD_LETTERS_UNSTORED Counter "holdfast_route_dead_letters_unstored_total" ["tenant", "route"] "records"
+        "Skipped records that were not stored as dead letters: the device is deleted, or an upgrade is not finished.";
     NOTICES Counter "holdfast_notices_total" ["outcome"] "notices"
         "Notices of alarms: sent, dead (nobody took them, or nobody ever will) or failed (the destination was away).";
     REPLICAS_REBUILDING Gauge "holdfast_replicas_rebuilding" [] "replicas"

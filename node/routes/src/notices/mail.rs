@@ -4,7 +4,10 @@ use node_base::destinations::{is_here, Destination, Place};
 use node_base::https;
 use node_base::letter::Letter;
 use rustls::RootCertStore;
+use tokio::time::timeout;
+use tracing::warn;
 
+use lettre::address::Envelope;
 use lettre::message::header::ContentType;
 use lettre::message::Mailbox;
 use lettre::transport::smtp::authentication::Credentials;
@@ -66,7 +69,40 @@ impl Mailer {
         }
         let message = message.body(letter.text);
         let message = message.map_err(|error| Failure::Refused(error.to_string()))?;
-        self.transport.send(message).await.map(drop).map_err(|error| {
+        let bytes = message.formatted();
+        match self.submit(message.envelope(), &bytes).await {
+            Err(Failure::Refused(_)) if self.to.len() > 1 => self.submit_separately(&bytes).await,
+            submitted => submitted,
+        }
+    }
+
+    /// One rejected recipient fails the whole transaction. Succeeds if the server accepts any recipient.
+    async fn submit_separately(&self, message: &[u8]) -> Result<(), Failure> {
+        let mut rejected = Vec::new();
+        for to in &self.to {
+            let envelope = Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()]);
+            match self
+                .submit(&envelope.map_err(|error| away(error.to_string()))?, message)
+                .await
+            {
+                Err(Failure::Refused(reason)) => rejected.push((to, reason)),
+                submitted => submitted?,
+            }
+        }
+        if rejected.len() == self.to.len() {
+            return Err(Failure::Refused(rejected.swap_remove(0).1));
+        }
+        for (recipient, reason) in rejected {
+            warn!(%recipient, reason, "failed to send a notification to one recipient; the others received it");
+        }
+        Ok(())
+    }
+
+    async fn submit(&self, envelope: &Envelope, message: &[u8]) -> Result<(), Failure> {
+        // The transport's own timeout covers only the connection.
+        let submitted = timeout(ANSWER_DEADLINE, self.transport.send_raw(envelope, message)).await;
+        let submitted = submitted.map_err(|_| away("the mail server does not answer in time"))?;
+        submitted.map(drop).map_err(|error| {
             let told = std::error::Error::source(&error).map(|source| format!(": {source}"));
             let why = format!("the mail server does not take it: {error}{}", told.unwrap_or_default());
             let code = error.status().map(|code| code.to_string());

@@ -9,6 +9,7 @@ mod clerk;
 mod jobs;
 mod mail;
 mod post;
+mod rejections;
 
 pub use clerk::{run, Desk};
 pub use jobs::Links;

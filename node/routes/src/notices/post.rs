@@ -11,11 +11,13 @@ use actors::device::{Answer, Command, Event, Section};
 use actors::feed::{Changed, Record, Topic};
 use actors::id::{DeviceKey, ShardId};
 use actors::rules::{AlarmChanged, Owed, RuleAsk, Settled, Way as Wanted};
+use cluster::requests::delivery_errors::SetDeliveryError;
 use futures::{stream, StreamExt as _};
 use node_base::backend::Backend;
 use node_base::destinations::{Destination, Place};
 use node_base::letter::{About, Letter, Scene, TOLD_MAX};
 use node_base::observe::metrics::names;
+use node_base::route::shortened;
 use node_base::stamp;
 use node_base::view::alarm::AlarmNotice;
 use node_kafka::records::Source;
@@ -25,6 +27,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::mail::Mailer;
+use super::rejections::Rejections;
 use crate::batch::{Batch, Item};
 use crate::outlet::{away, Failure, Naming, Outlet, Way};
 use crate::trouble::Trouble;
@@ -44,7 +47,7 @@ pub struct Due {
 }
 
 /// Notices that go out as one, or one that goes out by itself.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Parcel {
     pub dues: Vec<Due>,
     pub subject: Option<String>,
@@ -68,6 +71,9 @@ pub struct Post {
     attempts: Cell<usize>,
     /// The attempt that failed last: what was on its way together fails together, which counts once.
     failed_at: Cell<usize>,
+    rejections: RefCell<Rejections>,
+    /// Why the current attempt failed.
+    error: RefCell<Option<String>>,
     means: RefCell<Option<(Arc<Destination>, Rc<Means>)>>,
 }
 
@@ -82,26 +88,57 @@ impl Post {
         self: Rc<Self>,
         backend: Arc<dyn Backend>,
         destination: Result<Arc<Destination>, String>,
-        (to, mut parcels): (String, Vec<Parcel>),
+        (to, parcels): (String, Vec<Parcel>),
     ) {
         self.is_busy.set(true);
         let _free = Free(&self.is_busy);
         self.attempts.set(self.attempts.get() + 1);
-        if self.trouble.get().is_some() && !parcels.is_empty() {
-            let at = self.attempts.get() % parcels.len();
-            parcels = vec![parcels.swap_remove(at)];
+        let Some(tenant) = parcels.first().map(|parcel| parcel.dues[0].device.tenant) else {
+            return;
+        };
+        if self.attempt(&backend, destination, &to, parcels).await {
+            let request = SetDeliveryError {
+                tenant,
+                destination: to,
+                reason: self.error.take().map(shortened),
+            };
+            // Only for `holdfast delivery list`; the next attempt sets it again.
+            let _ = backend.ask(backend.node(), request.into(), DEADLINE).await;
         }
+    }
+
+    /// Returns whether anything was due.
+    async fn attempt(
+        &self,
+        backend: &Arc<dyn Backend>,
+        destination: Result<Arc<Destination>, String>,
+        to: &str,
+        parcels: Vec<Parcel>,
+    ) -> bool {
         let means = destination
             .map_err(away)
             .and_then(|destination| self.means(&destination));
         let means = match means {
             Ok(means) => means,
-            Err(failure) => return self.failed(&to, &failure),
+            Err(failure) => {
+                self.failed(to, &failure);
+                return true;
+            }
         };
+        let is_broker = matches!(*means, Means::Broker(_));
+        let mut parcels = self.rejections.borrow_mut().select(parcels, is_broker, Instant::now());
+        if self.trouble.get().is_some() && !parcels.is_empty() {
+            let at = self.attempts.get() % parcels.len();
+            parcels = vec![parcels.swap_remove(at)];
+        }
+        let is_due = !parcels.is_empty();
+        // A broker has one connection.
+        let at_once = if is_broker { 1 } else { AT_ONCE };
         let sends = parcels
             .into_iter()
-            .map(|parcel| self.deliver(&backend, &means, parcel, &to));
-        stream::iter(sends).buffer_unordered(AT_ONCE).collect::<Vec<()>>().await;
+            .map(|parcel| self.deliver(backend, &means, parcel, to));
+        stream::iter(sends).buffer_unordered(at_once).collect::<Vec<()>>().await;
+        is_due
     }
 
     fn means(&self, destination: &Arc<Destination>) -> Result<Rc<Means>, Failure> {
@@ -134,6 +171,7 @@ impl Post {
             Failure::Away(why, wished) => (why, *wished),
             Failure::Refused(why) | Failure::Lost(why) => (why, None),
         };
+        self.error.replace(Some(why.clone()));
         let former = self.trouble.get();
         if former.is_none() {
             warn!(
@@ -148,6 +186,10 @@ impl Post {
     }
 
     async fn deliver(&self, backend: &Arc<dyn Backend>, means: &Means, parcel: Parcel, to: &str) {
+        if self.failed_at.get() == self.attempts.get() && matches!(means, Means::Broker(_)) {
+            return;
+        }
+        let others_accepted = self.rejections.borrow().others_were_accepted(&parcel.dues);
         let sent = match means {
             Means::Webhook(webhook) => {
                 let (id, body) = as_webhook(&parcel);
@@ -170,10 +212,24 @@ impl Post {
         };
         let settled = match sent {
             Ok(()) => {
+                self.rejections.borrow_mut().accepted(self.attempts.get());
                 if self.trouble.take().is_some() {
                     info!(destination = to, "notices of alarms are taken again");
                 }
                 Settled::Sent
+            }
+            Err(Failure::Refused(why)) if !others_accepted => {
+                // It is reachable, so new notifications do not wait.
+                self.trouble.set(None);
+                self.error.replace(Some(why.clone()));
+                if self.rejections.borrow_mut().rejected(&parcel.dues, self.attempts.get()) {
+                    warn!(
+                        destination = to,
+                        reason = why,
+                        "the destination rejects a notification, which is retried until it accepts this one or another"
+                    );
+                }
+                return metrics::counter!(names::NOTICES, "outcome" => "failed").increment(1);
             }
             Err(Failure::Refused(why)) => {
                 warn!(
@@ -292,6 +348,7 @@ async fn as_records(backend: &dyn Backend, parcel: &Parcel, outlet: &mut Outlet)
             items: items.collect(),
             next: 0,
             taken: BTreeSet::new(),
+            corrupt: 0,
         };
         outlet.send(&mut batch).await?;
     }

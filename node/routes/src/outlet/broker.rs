@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use node_base::destinations::Destination;
+use node_base::destinations::SaslMechanism;
 use node_kafka::wire::{Malformed, Reader, Writer};
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::timeout;
+use tokio::time::{timeout, Instant};
 
 use super::dial::{dial, Stream};
+use super::scram::{Hash, Scram};
 use super::{away, Failure, ANSWER_DEADLINE};
 
 /// Of an answer; one about a topic of thousands of partitions is the largest.
@@ -31,6 +32,23 @@ pub type Code = i16;
 pub struct Connection {
     stream: Stream,
     correlation: i32,
+    /// When the last request was sent.
+    pub used_at: Instant,
+}
+
+/// Why authentication with one mechanism failed.
+pub enum SaslError {
+    /// The broker does not offer the mechanism.
+    Unsupported,
+    /// The broker refused the credentials. The user may exist for another mechanism.
+    Denied(String),
+    Failed(Failure),
+}
+
+impl From<Failure> for SaslError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
 }
 
 /// Who leads the partitions of a topic.
@@ -42,37 +60,59 @@ pub struct Topic {
 
 impl Connection {
     /// # Errors
-    /// Nobody is there, or does not let us in.
-    pub async fn open(
-        (host, port): (&str, u16),
-        destination: &Destination,
-        tls: Option<&Arc<ClientConfig>>,
-    ) -> Result<Self, Failure> {
-        let mut connection = Self {
+    /// The broker is unreachable.
+    pub async fn open((host, port): (&str, u16), tls: Option<&Arc<ClientConfig>>) -> Result<Self, Failure> {
+        Ok(Self {
             stream: dial(host, port, tls).await?,
             correlation: 0,
-        };
-        if let (Some(user), Some(secret)) = (&destination.user, &destination.secret) {
-            connection.sign_in(user, &secret.0).await?;
-        }
-        Ok(connection)
+            used_at: Instant::now(),
+        })
     }
 
-    async fn sign_in(&mut self, user: &str, password: &[u8]) -> Result<(), Failure> {
-        let answer = self.ask(SASL_HANDSHAKE, |out| out.text("PLAIN")).await?;
-        let (code, spoken) = read(&answer, |reader| Ok((reader.i16()?, reader.list(Reader::text)?)))?;
+    /// Sets `offered` to the mechanisms that the broker has enabled.
+    ///
+    /// # Errors
+    /// The connection is unusable afterwards.
+    pub async fn authenticate(
+        &mut self,
+        mechanism: SaslMechanism,
+        user: &str,
+        password: &[u8],
+        offered: &mut Option<Vec<String>>,
+    ) -> Result<(), SaslError> {
+        let answer = self.ask(SASL_HANDSHAKE, |out| out.text(mechanism.name())).await?;
+        let (code, enabled) = read(&answer, |reader| Ok((reader.i16()?, reader.list(Reader::text)?)))?;
+        *offered = Some(enabled);
         if code != 0 {
-            let why = format!("the broker knows {}, and not SASL PLAIN", spoken.join(", "));
-            return Err(away(why));
+            return Err(SaslError::Unsupported);
         }
-        let plain = [b"\0", user.as_bytes(), b"\0", password].concat();
-        let answer = self.ask(SASL_AUTHENTICATE, |out| out.bytes(&plain)).await?;
-        let (code, why) = read(&answer, |reader| Ok((reader.i16()?, reader.text_or_none()?)))?;
+        let hash = match mechanism {
+            SaslMechanism::Plain => {
+                let message = [b"\0", user.as_bytes(), b"\0", password].concat();
+                return self.sasl_step(user, &message).await.map(drop);
+            }
+            SaslMechanism::ScramSha256 => Hash::Sha256,
+            SaslMechanism::ScramSha512 => Hash::Sha512,
+        };
+        let scram = Scram::new(hash, user).map_err(away)?;
+        let challenge = self.sasl_step(user, scram.client_first().as_bytes()).await?;
+        let (message, verifier) = scram.client_final(password, &challenge).map_err(away)?;
+        let server_final = self.sasl_step(user, message.as_bytes()).await?;
+        Ok(verifier.verify(&server_final).map_err(away)?)
+    }
+
+    /// Sends one SASL message and returns the broker's.
+    async fn sasl_step(&mut self, user: &str, message: &[u8]) -> Result<Vec<u8>, SaslError> {
+        let answer = self.ask(SASL_AUTHENTICATE, |out| out.bytes(message)).await?;
+        let (code, reason, reply) = read(&answer, |reader| {
+            let (code, reason) = (reader.i16()?, reader.text_or_none()?);
+            Ok((code, reason, reader.bytes_or_none()?.unwrap_or_default().to_vec()))
+        })?;
         match code {
-            0 => Ok(()),
-            _ => Err(away(format!(
-                "the broker does not let {user} in: {}",
-                why.as_deref().unwrap_or("wrong password")
+            0 => Ok(reply),
+            _ => Err(SaslError::Denied(format!(
+                "authentication failed, the broker does not let {user} in: {}",
+                reason.as_deref().unwrap_or("wrong password")
             ))),
         }
     }
@@ -162,6 +202,7 @@ impl Connection {
 
     async fn ask(&mut self, (key, version): Api, write: impl FnOnce(&mut Writer)) -> Result<Vec<u8>, Failure> {
         self.correlation = self.correlation.wrapping_add(1);
+        self.used_at = Instant::now();
         let mut out = Writer::default();
         out.i16(key);
         out.i16(version);
@@ -198,7 +239,7 @@ fn read<T>(answer: &[u8], read: impl FnOnce(&mut Reader<'_>) -> Result<T, Malfor
 }
 
 /// # Errors
-/// What the code means, and whether it is final for these records.
+/// What the code means, and whether a record can be the cause.
 pub fn judge(code: Code) -> Result<(), Failure> {
     let why = match code {
         0 => return Ok(()),
@@ -211,7 +252,11 @@ pub fn judge(code: Code) -> Result<(), Failure> {
         19 | 20 => "the topic has too few replicas in sync",
         29 => "the user may not write to the topic",
         31 => "the user may not write to the cluster",
-        32 | 87 => return Err(Failure::Refused("the topic takes no such record".to_owned())),
+        32 | 87 => {
+            return Err(Failure::Refused(format!(
+                "the topic rejects the record with Kafka error {code}"
+            )))
+        }
         56 => "the broker's disk has failed",
         58 => "the broker does not let us in",
         _ => return Err(away(format!("the broker answers with Kafka's error {code}"))),

@@ -3,11 +3,14 @@
 mod broker;
 mod dial;
 mod kafka;
+mod kafka_cluster;
 mod mqtt;
 mod packets;
 mod partition;
+mod scram;
 mod webhook;
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,21 +19,35 @@ use rustls::ClientConfig;
 
 use super::batch::Batch;
 use kafka::Kafka;
+use kafka_cluster::KafkaCluster;
 use mqtt::Mqtt;
 pub use webhook::Webhook;
 
 /// How long a destination may take for an answer.
 pub const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
+/// An unused connection to a broker is closed after this time. Azure drops it silently after 240 s.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a destination did not take all of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// It takes nothing now; perhaps it says for how long.
     Away(String, Option<Duration>),
-    /// It will never take these records, or one of them.
+    /// It rejected these records. The cause is one of them, or something that affects all, such as a wrong secret.
     Refused(String),
-    /// The connection has ended.
+    /// An ambiguous failure: the connection ended while records were sent, or the receiver's handler failed. Usually
+    /// the destination is at fault, but one record can cause it too.
     Lost(String),
+}
+
+impl Failure {
+    /// The failure happened before any record was sent, so no record caused it.
+    fn of_connection(self) -> Self {
+        match self {
+            Self::Refused(reason) | Self::Lost(reason) => away(reason),
+            unavailable @ Self::Away(..) => unavailable,
+        }
+    }
 }
 
 pub fn away(why: impl Into<String>) -> Failure {
@@ -51,7 +68,7 @@ pub enum Way {
     /// Why it leads nowhere.
     Nowhere(String),
     Webhook(Webhook),
-    Kafka(Arc<Destination>, Option<Arc<ClientConfig>>),
+    Kafka(Rc<KafkaCluster>),
     Mqtt(Arc<Destination>, Option<Arc<ClientConfig>>),
 }
 
@@ -59,7 +76,8 @@ impl Way {
     pub fn to(destination: Arc<Destination>, naming: Naming) -> Self {
         let way = match &destination.place {
             Place::Webhook(url) => Webhook::new(url.clone(), &destination, naming).map(Self::Webhook),
-            Place::Kafka { tls, .. } => dial::tls(&destination, *tls).map(|tls| Self::Kafka(destination.clone(), tls)),
+            Place::Kafka { tls, .. } => dial::tls(&destination, *tls)
+                .map(|tls| Self::Kafka(Rc::new(KafkaCluster::new(destination.clone(), tls)))),
             Place::Mqtt { tls, .. } => dial::tls(&destination, *tls).map(|tls| Self::Mqtt(destination.clone(), tls)),
             Place::Mail { .. } => Err("mail tells of alarms, and takes no records of feeds".to_owned()),
         };
@@ -75,7 +93,7 @@ impl Way {
         match self {
             Self::Nowhere(why) => Outlet::Nowhere(why.clone()),
             Self::Webhook(webhook) => Outlet::Webhook(webhook.clone()),
-            Self::Kafka(destination, tls) => Outlet::Kafka(Kafka::new(destination.clone(), tls.clone())),
+            Self::Kafka(cluster) => Outlet::Kafka(Kafka::new(cluster.clone())),
             Self::Mqtt(destination, tls) => Outlet::Mqtt(Mqtt::new(destination.clone(), tls.clone())),
         }
     }
@@ -95,6 +113,7 @@ impl Outlet {
     /// # Errors
     /// It has not.
     pub async fn send(&mut self, batch: &mut Batch) -> Result<(), Failure> {
+        self.close_idle();
         let was_open = self.is_open();
         match self.try_send(batch).await {
             // Brokers close connections that were silent for long.
@@ -103,6 +122,14 @@ impl Outlet {
                 self.try_send(batch).await
             }
             sent => sent,
+        }
+    }
+
+    pub fn close_idle(&mut self) {
+        match self {
+            Self::Nowhere(_) | Self::Webhook(_) => {}
+            Self::Kafka(kafka) => kafka.close_idle(),
+            Self::Mqtt(mqtt) => mqtt.close_idle(),
         }
     }
 

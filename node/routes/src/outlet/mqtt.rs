@@ -8,16 +8,17 @@ use actors::feed::Record;
 use bytes::{Bytes, BytesMut};
 use node_base::destinations::{Destination, Place, Template};
 use node_base::stamp;
+use node_live::mqtt_text::escape;
 use node_live::record;
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::PublishProperties;
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::timeout;
+use tokio::time::{timeout, Instant};
 
 use super::dial::{dial, Stream};
 use super::packets::{Codec, Incoming};
-use super::{away, Failure, ANSWER_DEADLINE};
+use super::{away, Failure, ANSWER_DEADLINE, IDLE_TIMEOUT};
 use crate::batch::{Batch, Item};
 
 /// Publishes without PUBACK, where the broker allows as many.
@@ -37,6 +38,7 @@ struct Connection {
     window: usize,
     last_id: u16,
     input: BytesMut,
+    used_at: Instant,
 }
 
 impl Mqtt {
@@ -57,6 +59,11 @@ impl Mqtt {
         self.connection = None;
     }
 
+    pub fn close_idle(&mut self) {
+        self.connection
+            .take_if(|connection| connection.used_at.elapsed() >= IDLE_TIMEOUT);
+    }
+
     /// # Errors
     /// Some publishes are not acknowledged; those that are, are noted.
     pub async fn send(&mut self, batch: &mut Batch) -> Result<(), Failure> {
@@ -66,13 +73,14 @@ impl Mqtt {
         };
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.open().await?,
+            None => self.open().await.map_err(Failure::of_connection)?,
         };
         let mut taken = Vec::new();
         let sent = connection.publish(batch, topic, &mut taken).await;
         batch.taken.extend(taken);
         // Behind any other failure are publishes whose answers would come later.
         if matches!(sent, Ok(()) | Err(Failure::Refused(_))) {
+            connection.used_at = Instant::now();
             self.connection = Some(connection);
         }
         sent
@@ -104,6 +112,7 @@ impl Mqtt {
             window: WINDOW_MAX,
             last_id: 0,
             input: BytesMut::new(),
+            used_at: Instant::now(),
         };
         let secret = self.destination.secret.as_ref();
         let password = secret.map(|secret| Bytes::copy_from_slice(&secret.0));
@@ -156,7 +165,7 @@ impl Connection {
                         Err(failure) => return Err(failure),
                     }
                 }
-                Incoming::Refused(why) => return Err(away(format!("the broker ends the connection: {why}"))),
+                Incoming::Refused(why) => return Err(Failure::Lost(format!("the broker ends the connection: {why}"))),
                 Incoming::OtherVersion => return Err(away("the broker's answer cannot be read")),
                 Incoming::Connected { .. } | Incoming::Other => {}
             }
@@ -221,9 +230,9 @@ fn packet(batch: &Batch, item: &Item, topic: &Template, packet_id: NonZeroU16) -
     let mut properties = PublishProperties::default();
     for (name, value) in headers {
         match &*name {
-            "content-type" => properties.content_type = Some(value.into_owned().into()),
+            "content-type" => properties.content_type = Some(escape(&value).into_owned().into()),
             _ => {
-                let property = (name.into_owned().into(), value.into_owned().into());
+                let property = (escape(&name).into_owned().into(), escape(&value).into_owned().into());
                 properties.user_properties.push(property);
             }
         }
@@ -234,7 +243,9 @@ fn packet(batch: &Batch, item: &Item, topic: &Template, packet_id: NonZeroU16) -
         dup: false,
         retain: false,
         qos: QoS::AtLeastOnce,
-        topic: topic.topic(record.device().as_str(), stream, item.kind).into(),
+        topic: escape(&topic.topic(record.device().as_str(), stream, item.kind))
+            .into_owned()
+            .into(),
         packet_id: Some(packet_id),
         payload,
         properties: Some(properties),
@@ -266,6 +277,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn stored_control_characters_are_escaped() {
+        let mut batch = batch(&[("pump", "21")]);
+        let Record::Sent(sent) = &mut batch.items[0].record else {
+            panic!("it is telemetry");
+        };
+        sent.telemetry.properties = vec![("firm\tware".into(), "1.4.2\n".into())];
+        sent.telemetry.content_type = Some("text/plain\0".into());
+        let Ok(Place::Mqtt { topic, .. }) = Place::parse("mqtt://127.0.0.1:1/a\u{fffe}/{device}") else {
+            panic!("it is a broker");
+        };
+        let publish = super::packet(&batch, &batch.items[0], &topic, NonZeroU16::MIN);
+        assert_eq!(&*publish.topic, "a%EF%BF%BE/pump");
+        let properties = publish.properties.unwrap();
+        let (name, value) = &properties.user_properties[0];
+        assert_eq!((&**name, &**value), ("firm%09ware", "1.4.2%0A"));
+        assert_eq!(properties.content_type.as_deref(), Some("text/plain%00"));
+    }
+
     /// As brokers do that are older than MQTT 5, of which none is at hand: the first one says so, the second one ends.
     #[actix_rt::test]
     async fn a_broker_without_mqtt_5_is_spoken_to_in_its_own_words() {
@@ -294,6 +324,7 @@ mod tests {
             let destination = Destination {
                 place: Place::parse(&format!("mqtt://127.0.0.1:{port}/a/{{device}}")).expect("a place"),
                 user: None,
+                sasl_mechanism: None,
                 secret: None,
                 roots: None,
                 tenants: Vec::new(),

@@ -158,7 +158,11 @@ fn whole(input: &BytesMut) -> Result<Option<(usize, usize)>, String> {
 fn acknowledged(reason: u8) -> Result<(), Failure> {
     match reason {
         0..=0x7f => Ok(()),
-        0x87 => Err(away("the user may not publish to the topic")),
+        0x80 | 0x83 => Err(Failure::Lost(format!(
+            "the broker refuses a message with 0x{reason:02X}"
+        ))),
+        // An ACL can deny the topic of one device.
+        0x87 => Err(Failure::Refused("the user may not publish to the topic".to_owned())),
         0x90 => Err(Failure::Refused("the broker refuses the topic".to_owned())),
         0x95 => Err(Failure::Refused("the message is too large for the broker".to_owned())),
         0x99 => Err(Failure::Refused("the broker refuses the payload".to_owned())),

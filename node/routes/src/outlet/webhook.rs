@@ -1,7 +1,7 @@
 //! POSTs records as JSON, signed as the Standard Webhooks specification says.
 
 use std::error::Error as _;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use actors::audit::digest;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +11,7 @@ use node_base::destinations::{signing_key, Destination};
 use node_base::{clock, https};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use reqwest::{Client, Response, StatusCode, Url};
+use reqwest::{Client, StatusCode, Url};
 use sha2::Sha256;
 
 use super::{away, Failure, Naming, ANSWER_DEADLINE};
@@ -75,7 +75,11 @@ impl Webhook {
             request = request.header("webhook-signature", signature(key, id, at, &body));
         }
         let answer = request.body(body).send().await.map_err(|error| unanswered(&error))?;
-        judge(&answer)
+        let retry_after = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+        judge(
+            answer.status(),
+            retry_after.and_then(|text| delay(text, SystemTime::now())),
+        )
     }
 
     /// The same for the same records of the same route, so that whoever gets them twice can tell.
@@ -88,7 +92,9 @@ impl Webhook {
         let (tenant, topic, shard) = (batch.source.tenant.0, batch.source.topic.name(), batch.source.shard);
         let numbers = || batch.items.iter().map(|item| item.number);
         let (first, last) = (numbers().next().unwrap_or(0), numbers().next_back().unwrap_or(0));
-        let what = format!("{cluster}/{tenant}/{route}/{revision}/{topic}/{shard}/{first}-{last}");
+        let mut what = format!("{cluster}/{tenant}/{route}/{revision}/{topic}/{shard}/{first}-{last}");
+        // Records in this range that were delivered as probes are not in the body.
+        what.extend(batch.taken.range(first..=last).map(|number| format!("!{number}")));
         format!("msg_{}", digest(what.as_bytes()))
     }
 }
@@ -128,26 +134,33 @@ fn unanswered(error: &reqwest::Error) -> Failure {
     away(cause.map_or(why.to_owned(), |cause| format!("{why}: {cause}")))
 }
 
-/// What is said of the records themselves is final. Whoever is not let in, or asks at the wrong place, is not: somebody
-/// will put that right, and wants the records then.
-fn judge(answer: &Response) -> Result<(), Failure> {
-    let status = answer.status();
-    let wait = answer
-        .headers()
-        .get(RETRY_AFTER)
-        .and_then(|value| value.to_str().ok()?.parse().ok());
-    match status {
-        status if status.is_success() => Ok(()),
-        StatusCode::BAD_REQUEST
-        | StatusCode::PAYLOAD_TOO_LARGE
-        | StatusCode::UNSUPPORTED_MEDIA_TYPE
-        | StatusCode::UNPROCESSABLE_ENTITY => Err(Failure::Refused(format!("it answers {status}"))),
-        status if status.is_redirection() => Err(away(format!("it answers {status}, and redirects are not followed"))),
-        status => Err(Failure::Away(
-            format!("it answers {status}"),
-            wait.map(Duration::from_secs),
-        )),
+/// The value of `Retry-After`: seconds or an HTTP date.
+fn delay(text: &str, now: SystemTime) -> Option<Duration> {
+    let date = || {
+        Some(
+            httpdate::parse_http_date(text)
+                .ok()?
+                .duration_since(now)
+                .unwrap_or_default(),
+        )
+    };
+    text.parse().map(Duration::from_secs).ok().or_else(date)
+}
+
+/// Classifies a response by whether a record can be its cause.
+fn judge(status: StatusCode, retry_after: Option<Duration>) -> Result<(), Failure> {
+    if status.is_success() {
+        return Ok(());
     }
+    let reason = format!("it answers {status}");
+    Err(match status.as_u16() {
+        300..=399 => away(format!("{reason}, and redirects are not followed")),
+        _ if retry_after.is_some() => Failure::Away(reason, retry_after),
+        400 | 413 | 415 | 422 => Failure::Refused(reason),
+        // A firewall rule, a conflict or an exception in the handler can depend on the record.
+        403 | 409 | 500 => Failure::Lost(reason),
+        _ => away(reason),
+    })
 }
 
 #[cfg(test)]
@@ -164,6 +177,19 @@ mod tests {
             signature(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, body),
             "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
         );
+    }
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let now = httpdate::parse_http_date("Sun, 06 Nov 1994 08:49:00 GMT").unwrap();
+        for (text, secs) in [
+            ("120", Some(120)),
+            ("Sun, 06 Nov 1994 08:49:37 GMT", Some(37)),
+            ("Sun, 06 Nov 1994 08:00:00 GMT", Some(0)),
+            ("soon", None),
+        ] {
+            assert_eq!(delay(text, now), secs.map(Duration::from_secs), "{text}");
+        }
     }
 
     #[test]

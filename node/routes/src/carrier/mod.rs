@@ -1,32 +1,33 @@
 //! Reads the feed of one shard for one route, and has its records sent, in order.
 
+mod isolation;
+
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use actors::id::ShardId;
+use actors::id::{DeviceId, ShardId};
 use actors::ports::CallError;
 use cluster::api::{FeedFrom, FeedPage, FeedQuery};
-use node_base::clock;
 use node_base::route::shortened;
 use node_kafka::records::Source;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::warn;
 
-use super::batch::{Batch, Bounds, Item, Wanted, BATCH_BYTES_MAX};
+use super::batch::{Batch, Bounds, Wanted, BATCH_BYTES_MAX};
 use super::outlet::Failure;
+use super::rejection::Rejections;
 use super::route::Route;
 use super::turn::Turn;
+use isolation::Rejection;
 
 /// How long a look at the feed waits for something new.
 const WAIT: Duration = Duration::from_secs(10);
 /// After a read that failed.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How often a record is offered that the destination refuses for good.
-const OFFERS_MAX: u32 = 3;
-/// Between two offers of it; twice as long after the second.
-const OFFER_PAUSE: Duration = Duration::from_secs(1);
+/// Bytes of the feed that are read per record while batches are limited after a rejection.
+const READ_BYTES_PER_RECORD: usize = 16 << 10;
 /// No feed has so many records: numbers leap after a restore from a backup.
 const LEAP: u64 = 1 << 40;
 
@@ -38,8 +39,9 @@ pub struct Carrier {
     bounds: Bounds,
     /// Records behind the place that the destination has, or never takes.
     taken: BTreeSet<u64>,
-    /// Of the record that comes next.
-    offers: u32,
+    rejections: Rejections,
+    /// Accepted probes that are ahead of the offset, with their devices.
+    overtaking: Vec<(DeviceId, u64)>,
     has_more: bool,
     /// Since the destination last took something, which is logged once.
     has_missed: bool,
@@ -53,7 +55,8 @@ pub async fn carry(route: Rc<Route>, shard: ShardId, stop: CancellationToken) {
         attempt: 0,
         bounds: Bounds::default(),
         taken: BTreeSet::new(),
-        offers: 0,
+        rejections: Rejections::default(),
+        overtaking: Vec::new(),
         has_more: false,
         has_missed: false,
     };
@@ -73,17 +76,17 @@ pub async fn carry(route: Rc<Route>, shard: ShardId, stop: CancellationToken) {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = sleep(pause) => {}
+            () = carrier.back_off(pause) => {}
         }
     }
 }
 
 impl Carrier {
-    async fn read(&mut self, bytes_max: usize, wait: Duration) -> Result<FeedPage, CallError> {
+    async fn read(&mut self, from: u64, bytes_max: usize, wait: Duration) -> Result<FeedPage, CallError> {
         let query = FeedQuery {
             shard: self.shard,
             feed: self.route.feed(),
-            from: FeedFrom::Number(self.route.next(self.shard)),
+            from: FeedFrom::Number(from),
             bytes_max: bytes_max as u64,
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(0),
         };
@@ -94,7 +97,7 @@ impl Carrier {
 
     /// Whether there is something to look at, as soon as there is.
     async fn waits(&mut self) -> bool {
-        match self.read(1, WAIT).await {
+        match self.read(self.route.next(self.shard), 1, WAIT).await {
             Ok(page) => {
                 self.route.change(self.shard, |place| place.end = page.end);
                 let next = self.route.next(self.shard);
@@ -107,59 +110,93 @@ impl Carrier {
         }
     }
 
+    fn wanted(&self) -> Wanted<'_> {
+        Wanted {
+            source: Source {
+                tenant: self.route.tenant,
+                topic: self.route.topic,
+                shard: self.shard,
+            },
+            condition: self.route.condition.as_ref(),
+            as_json: self.route.way.wants_json(),
+        }
+    }
+
+    async fn deliver(&self, batch: &mut Batch) -> Result<(), Failure> {
+        self.route.deliver(self.shard, batch).await
+    }
+
     /// Sends the next batch. Says how long to wait with the one after it.
     async fn step(&mut self, turn: Turn) -> Duration {
-        let Ok(page) = self.read(BATCH_BYTES_MAX, Duration::ZERO).await else {
+        let bytes_max = self.bounds.count.saturating_mul(READ_BYTES_PER_RECORD);
+        let read = self.read(
+            self.route.next(self.shard),
+            bytes_max.min(BATCH_BYTES_MAX),
+            Duration::ZERO,
+        );
+        let Ok(page) = read.await else {
             return PAUSE;
         };
         if !self.settle(&page) {
             return Duration::ZERO;
         }
-        let source = Source {
-            tenant: self.route.tenant,
-            topic: self.route.topic,
-            shard: self.shard,
-        };
-        let wanted = Wanted {
-            source,
-            condition: self.route.condition.as_ref(),
-            as_json: self.route.way.wants_json(),
-        };
-        let mut batch = Batch::of(&page, wanted, self.bounds, std::mem::take(&mut self.taken));
+        let taken = std::mem::take(&mut self.taken);
+        // A batch ends before an accepted probe, which may have to be sent again.
+        let probes = self.overtaking.iter().filter(|(_, number)| *number > page.from);
+        let last = probes.fold(self.bounds.last, |last, (_, number)| last.min(number - 1));
+        let mut batch = Batch::of(&page, self.wanted(), Bounds { last, ..self.bounds }, taken);
         drop(page);
         if batch.items.is_empty() {
             self.advance(&batch);
             return Duration::ZERO;
         }
-        let known = batch.taken.len();
-        let mut outlet = self.route.outlet();
-        let sent = outlet.send(&mut batch).await;
-        let count = if sent.is_ok() {
-            batch.items.len()
-        } else {
-            batch.taken.len() - known
-        } as u64;
-        if count > 0 {
-            self.route.figures.sent.increment(count);
-            self.route
-                .change(self.shard, |place| place.told.took(count, clock::now()));
-        }
+        let others_accepted = self.rejections.others_were_accepted(self.route.accepted_at.get());
+        let sent = self.deliver(&mut batch).await;
+        let is_ambiguous = matches!(sent, Err(Failure::Lost(_)));
+        let is_rejection = !is_ambiguous
+            || self
+                .rejections
+                .ambiguous(batch.waiting().map(|item| item.record.device()));
         match sent {
             Ok(()) => {
-                self.is_well();
-                self.route.keep(outlet);
-                (self.offers, self.has_missed) = (0, false);
-                self.advance(&batch);
+                self.accepted(batch);
                 Duration::ZERO
             }
-            Err(Failure::Refused(why)) => {
-                self.is_well();
-                self.route.keep(outlet);
-                self.refused(batch, why)
+            Err(Failure::Refused(reason) | Failure::Lost(reason)) if is_rejection => {
+                let rejection = Rejection {
+                    reason,
+                    is_ambiguous,
+                    others_accepted,
+                };
+                self.isolate(&turn, batch, rejection).await
             }
-            Err(Failure::Away(why, wished)) => self.failed(&turn, batch, why, wished),
-            Err(Failure::Lost(why)) => self.failed(&turn, batch, why, None),
+            Err(Failure::Refused(reason) | Failure::Lost(reason)) => {
+                self.route.failed(&turn, &reason, None);
+                self.note(reason);
+                self.again(batch);
+                Duration::ZERO
+            }
+            Err(Failure::Away(reason, retry_after)) => {
+                self.again(batch);
+                self.failed(&turn, reason, retry_after)
+            }
         }
+    }
+
+    fn accepted(&mut self, mut batch: Batch) {
+        // A probe that overtook a record of its device is sent again, so the device's last record arrives last.
+        for (device, number) in &self.overtaking {
+            let mut earlier = batch.items.iter().filter(|item| item.number < *number);
+            if earlier.any(|item| item.record.device() == device) {
+                batch.taken.remove(number);
+            }
+        }
+        self.has_missed = false;
+        self.rejections.accepted(batch.next);
+        if self.bounds.last == u64::MAX || batch.next > self.bounds.last {
+            self.bounds.count = self.bounds.count.saturating_mul(4);
+        }
+        self.advance(&batch);
     }
 
     /// Counts what the feed has let go. `false`: the place was none, and is another one now.
@@ -173,6 +210,7 @@ impl Carrier {
         }
         let missed = page.oldest.saturating_sub(next);
         if missed > 0 {
+            self.rejections = Rejections::default();
             let missed = if missed < LEAP { missed } else { 1 };
             if !std::mem::replace(&mut self.has_missed, true) {
                 warn!(route = route.name, tenant = route.tenant.0, %shard, next, missed, "records are no longer kept when the route comes to them; `holdfast route list` counts them");
@@ -191,10 +229,13 @@ impl Carrier {
         self.taken = batch.taken.clone();
         self.taken.retain(|number| *number >= batch.next);
         if batch.next > self.bounds.last {
-            self.bounds = Bounds::default();
+            self.bounds.last = u64::MAX;
         }
+        self.overtaking.retain(|(_, number)| *number >= batch.next);
+        self.route.figures.missed.increment(batch.corrupt);
         let mut has_more = false;
         self.route.change(self.shard, |place| {
+            place.told.missed += batch.corrupt;
             place.is_changed |= place.next != batch.next;
             place.next = batch.next;
             has_more = place.next < place.end;
@@ -202,32 +243,11 @@ impl Carrier {
         self.has_more = has_more;
     }
 
-    fn is_well(&self) {
-        if self.route.turns.is_well() {
-            let Route { name, tenant, to, .. } = &*self.route;
-            info!(
-                route = name,
-                tenant = tenant.0,
-                destination = to,
-                "the route's destination takes records again"
-            );
-        }
-    }
-
-    fn failed(&mut self, turn: &Turn, batch: Batch, why: String, wished: Option<Duration>) -> Duration {
-        let Route { name, tenant, to, .. } = &*self.route;
-        self.route.figures.failures.increment(1);
-        if self.route.turns.failed(turn, wished) {
-            warn!(
-                route = name,
-                tenant = tenant.0,
-                destination = to,
-                reason = why,
-                "the route's destination takes nothing; records wait in the feed"
-            );
-        }
-        self.note(why);
-        self.again(batch);
+    /// The destination is unavailable, so what is known about its rejections is outdated.
+    fn failed(&mut self, turn: &Turn, reason: String, retry_after: Option<Duration>) -> Duration {
+        self.rejections = Rejections::default();
+        self.route.failed(turn, &reason, retry_after);
+        self.note(reason);
         Duration::ZERO
     }
 
@@ -243,38 +263,5 @@ impl Carrier {
             place.is_changed |= place.told.error != why;
             place.told.error = why;
         });
-    }
-
-    /// Finds the record that is meant by halves, and passes it over in the end.
-    fn refused(&mut self, mut batch: Batch, why: String) -> Duration {
-        let waiting: Vec<&Item> = batch.waiting().collect();
-        if waiting.len() > 1 {
-            let count = waiting.len() / 2;
-            self.again(batch);
-            self.bounds.count = count;
-            return Duration::ZERO;
-        }
-        self.offers += 1;
-        if self.offers < OFFERS_MAX {
-            self.note(why);
-            self.again(batch);
-            return OFFER_PAUSE * self.offers;
-        }
-        let one = waiting.first().map(|item| (item.number, item.record.device().clone()));
-        if let Some((number, device)) = one {
-            let Route { name, tenant, to, .. } = &*self.route;
-            warn!(route = name, tenant = tenant.0, destination = to, shard = %self.shard, number, %device, reason = why, "the destination refuses a record, which is passed over");
-            self.route.figures.refused.increment(1);
-            self.route.change(self.shard, |place| {
-                place.told.refused += 1;
-                place.is_changed = true;
-            });
-            batch.taken.insert(number);
-        }
-        self.note(why);
-        self.offers = 0;
-        self.again(batch);
-        self.bounds.count = usize::MAX;
-        Duration::ZERO
     }
 }

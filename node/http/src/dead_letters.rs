@@ -1,0 +1,356 @@
+//! The dead letters of routes: list, show, replay and purge (`docs/adr/0072`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix_web::{web, HttpResponse};
+use actors::feed::{Record, Topic};
+use actors::id::ShardId;
+use actors::level::Level;
+use actors::ports::CallError;
+use cluster::api::{DeadLetter, DeadLetterChange, DeadLetterCount, DeadLetterId, DeadLetterQuery, RouteKey};
+use cluster::catalog::DefinitionKind;
+use cluster::requests::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
+use cluster::requests::Request;
+use futures::future::try_join_all;
+use node_base::audit::Told;
+use node_base::clock::now;
+use node_base::stamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{json, Value};
+use tokio::time::{sleep, timeout};
+use utoipa::{IntoParams, ToSchema};
+
+use super::context::{params, Context};
+use super::problem::{Ask, Kind, Problem};
+use super::respond::{bad_param, limit};
+
+const LIMIT_DEFAULT: u32 = 100;
+/// Between attempts to reach a shard's leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// A route's status is shown without its dead letters if they cannot be counted in this time.
+const STATUS_DEADLINE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RouteDeadLetter {
+    /// Feed, shard and record number, as `telemetry-3-70`.
+    pub id: String,
+    pub feed: &'static str,
+    pub shard: u16,
+    pub number: u64,
+    pub device: String,
+    /// When the record was committed.
+    pub stored_at: String,
+    /// When the destination last rejected it.
+    pub rejected_at: String,
+    pub reason: String,
+    /// Size of the stored record.
+    pub bytes: u64,
+    /// A replay was requested and has not finished.
+    pub replaying: bool,
+    /// The record, in the shape of a live event. Only when one dead letter is requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub event: Option<Value>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RouteDeadLetterList {
+    /// Ordered by shard and record number.
+    pub items: Vec<RouteDeadLetter>,
+    /// `after` of the next page; null on the last one.
+    pub next: Option<String>,
+    /// Dead letters of the route on all pages.
+    pub total: u64,
+    /// Evicted from a full list since it was last purged.
+    pub dropped: u64,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RouteDeadLettersChanged {
+    /// Dead letters that were marked for replay, or purged.
+    pub count: u64,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct DeadLetterParams {
+    /// `next` of the previous page.
+    after: Option<String>,
+    /// 1..=1000, default 100.
+    limit: Option<String>,
+    /// Deadline in milliseconds, 100..=60000.
+    #[serde(rename = "timeout_ms")]
+    _timeout_ms: Option<String>,
+}
+
+/// Changes take no filter, and an ignored one would purge more than was meant.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NoParams {
+    #[serde(rename = "timeout_ms")]
+    _timeout_ms: Option<String>,
+}
+
+#[utoipa::path(get, path = "/api/v1/routes/{name}/dead-letters", tag = "feeds", operation_id = "listRouteDeadLetters",
+    params(("name" = String, Path, description = "Route"), DeadLetterParams),
+    responses((status = 200, description = "Records that the destination rejected", body = RouteDeadLetterList),
+        (status = 404, description = "The tenant has no such route")))]
+pub async fn list(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+    let params: DeadLetterParams = params(&context.request)?;
+    let most = limit(params.limit.as_deref(), LIMIT_DEFAULT)?;
+    let after = params
+        .after
+        .as_deref()
+        .map(|text| parse_id(text).ok_or_else(|| bad_param("after", text, "the id of a dead letter")));
+    let after = after.transpose()?;
+    let route = route_key(&context, &name)?;
+    context.page_room().await?;
+    let counts = counts_of(&context, &route).await?;
+    let mut items = Vec::new();
+    for (shard, count) in &counts {
+        if count.records == 0 || items.len() > most as usize || after.is_some_and(|(first, _)| *shard < first) {
+            continue;
+        }
+        let from = after.filter(|(first, _)| first == shard);
+        let query = DeadLetterQuery {
+            route: route.clone(),
+            from: from.map(|(_, (topic, number))| (topic, number.saturating_add(1))),
+            only_replaying: false,
+            with_records: false,
+            limit: most + 1,
+        };
+        let page = at_leader(&context, *shard, ListDeadLetters { shard: *shard, query }, Ask::Read).await?;
+        items.extend(page.0.into_iter().map(|letter| view(*shard, letter)));
+    }
+    let has_more = items.len() > most as usize;
+    items.truncate(most as usize);
+    Ok(HttpResponse::Ok().json(RouteDeadLetterList {
+        next: items.last().filter(|_| has_more).map(|item| item.id.clone()),
+        items,
+        total: counts.iter().map(|(_, count)| count.records).sum(),
+        dropped: counts.iter().map(|(_, count)| count.dropped).sum(),
+    }))
+}
+
+#[utoipa::path(get, path = "/api/v1/routes/{name}/dead-letters/{id}", tag = "feeds", operation_id = "getRouteDeadLetter",
+    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
+    responses((status = 200, description = "The dead letter with its record", body = RouteDeadLetter),
+        (status = 404, description = "There is no such route or dead letter")))]
+pub async fn get(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+    let (name, text) = path.into_inner();
+    let route = route_key(&context, &name)?;
+    let (shard, id) = existing_id(&context, &text)?;
+    context.page_room().await?;
+    let query = DeadLetterQuery {
+        route,
+        from: Some(id),
+        only_replaying: false,
+        with_records: true,
+        limit: 1,
+    };
+    let page = at_leader(&context, shard, ListDeadLetters { shard, query }, Ask::Read).await?;
+    let letter = page.0.into_iter().find(|letter| letter.id == id);
+    let letter = letter.ok_or_else(|| missing(&text))?;
+    let event = Record::read(id.0, &letter.record).ok().and_then(|record| {
+        let (_, json) = node_live::record::told(shard, context.tenant, &record);
+        serde_json::from_str(&json).ok()
+    });
+    Ok(HttpResponse::Ok().json(RouteDeadLetter {
+        event,
+        ..view(shard, letter)
+    }))
+}
+
+#[utoipa::path(post, path = "/api/v1/routes/{name}/dead-letters/replay", tag = "feeds", operation_id = "replayRouteDeadLetters",
+    params(("name" = String, Path, description = "Route")),
+    responses((status = 202, description = "All dead letters are sent again; each leaves the list when the destination accepts it", body = RouteDeadLettersChanged),
+        (status = 404, description = "The tenant has no such route")))]
+pub async fn replay(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+    let changed = change(&context, &name, None, DeadLetterChange::Replay).await?;
+    Ok(HttpResponse::Accepted().json(changed))
+}
+
+#[utoipa::path(post, path = "/api/v1/routes/{name}/dead-letters/{id}/replay", tag = "feeds", operation_id = "replayRouteDeadLetter",
+    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
+    responses((status = 202, description = "It is sent again, and leaves the list when the destination accepts it", body = RouteDeadLettersChanged),
+        (status = 404, description = "There is no such route or dead letter")))]
+pub async fn replay_one(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+    let changed = change(&context, &path.0, Some(&path.1), DeadLetterChange::Replay).await?;
+    Ok(HttpResponse::Accepted().json(changed))
+}
+
+#[utoipa::path(delete, path = "/api/v1/routes/{name}/dead-letters", tag = "feeds", operation_id = "purgeRouteDeadLetters",
+    params(("name" = String, Path, description = "Route")),
+    responses((status = 200, description = "All dead letters are removed, and the count of dropped ones is reset", body = RouteDeadLettersChanged),
+        (status = 404, description = "The tenant has no such route")))]
+pub async fn purge(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+    Ok(HttpResponse::Ok().json(change(&context, &name, None, DeadLetterChange::Purge).await?))
+}
+
+#[utoipa::path(delete, path = "/api/v1/routes/{name}/dead-letters/{id}", tag = "feeds", operation_id = "purgeRouteDeadLetter",
+    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
+    responses((status = 200, description = "It is removed", body = RouteDeadLettersChanged),
+        (status = 404, description = "There is no such route or dead letter")))]
+pub async fn purge_one(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+    Ok(HttpResponse::Ok().json(change(&context, &path.0, Some(&path.1), DeadLetterChange::Purge).await?))
+}
+
+/// Dead letters and dropped ones of the tenant's routes, by name. `None`: a shard did not answer in time.
+pub(super) async fn totals(context: &Context) -> Option<BTreeMap<String, (u64, u64)>> {
+    let mut totals = BTreeMap::<String, (u64, u64)>::new();
+    for (_, count) in timeout(STATUS_DEADLINE, counts(context)).await.ok()?.ok()? {
+        let total = totals.entry(count.route.1).or_default();
+        *total = (total.0 + count.records, total.1 + count.dropped);
+    }
+    Some(totals)
+}
+
+/// Removes the list of a route that does not exist in this version of the definitions.
+pub(super) async fn remove_list(context: &Context, name: &str, version: u64) -> Result<(), Problem> {
+    let route = (context.tenant, name.to_owned());
+    for (shard, _) in counts_of(context, &route).await? {
+        commit(context, shard, &route, DeadLetterChange::RouteRemoved { version }).await?;
+    }
+    Ok(())
+}
+
+async fn change(
+    context: &Context,
+    name: &str,
+    only: Option<&String>,
+    change: fn(Option<DeadLetterId>) -> DeadLetterChange,
+) -> Result<RouteDeadLettersChanged, Problem> {
+    params::<NoParams>(&context.request)?;
+    let route = route_key(context, name)?;
+    let (targets, count) = match only {
+        Some(text) => {
+            let (shard, id) = existing_id(context, text)?;
+            (vec![(shard, Some(id))], 1)
+        }
+        None => {
+            let counts = counts_of(context, &route).await?;
+            let total = counts.iter().map(|(_, count)| count.records).sum();
+            (counts.into_iter().map(|(shard, _)| (shard, None)).collect(), total)
+        }
+    };
+    let commits = targets
+        .into_iter()
+        .map(|(shard, id)| commit(context, shard, &route, change(id)));
+    let committed = try_join_all(commits).await;
+    if let (Some(text), Ok([false])) = (only, committed.as_deref()) {
+        return Err(missing(text));
+    }
+    // Also after a failure: some shards may have committed the change.
+    let record = Told {
+        object: format!("route {name}"),
+        before: String::new(),
+        after: json!({ "dead_letters": count, "id": only, "complete": committed.is_ok() }).to_string(),
+    };
+    let audit = &context.app.config.desk;
+    audit.note(
+        (context.tenant, cluster::audit::Kind::Changed),
+        context.by(),
+        record,
+        now(),
+    );
+    committed.map(|_| RouteDeadLettersChanged { count })
+}
+
+/// Returns whether the change had an effect.
+async fn commit(
+    context: &Context,
+    shard: ShardId,
+    route: &RouteKey,
+    change: DeadLetterChange,
+) -> Result<bool, Problem> {
+    let route = route.clone();
+    let request = ChangeDeadLetters { shard, route, change };
+    Ok(at_leader(context, shard, request, Ask::Write).await?.is_ok())
+}
+
+/// The tenant's lists, ordered by shard.
+async fn counts(context: &Context) -> Result<Vec<(ShardId, DeadLetterCount)>, Problem> {
+    let backend = &context.app.backend;
+    if backend.level() < Level::DEAD_LETTERS {
+        return Ok(Vec::new());
+    }
+    let shards = (0..backend.shard_count()).map(ShardId);
+    let reads = shards.map(|shard| at_leader(context, shard, CountDeadLetters { shard: Some(shard) }, Ask::Read));
+    let all = try_join_all(reads).await?.into_iter().flat_map(|counts| counts.0);
+    Ok(all.filter(|(_, count)| count.route.0 == context.tenant).collect())
+}
+
+async fn counts_of(context: &Context, route: &RouteKey) -> Result<Vec<(ShardId, DeadLetterCount)>, Problem> {
+    let mut counts = counts(context).await?;
+    counts.retain(|(_, count)| count.route == *route);
+    Ok(counts)
+}
+
+/// Sends a request to the shard's leader, and follows a change of leader until the deadline.
+async fn at_leader<R: Request>(context: &Context, shard: ShardId, request: R, ask: Ask) -> Result<R::Answer, Problem> {
+    let backend = &context.app.backend;
+    let call = async {
+        let mut hint = None;
+        loop {
+            let node = hint.or_else(|| backend.leader(shard)).unwrap_or_else(|| backend.node());
+            match backend.ask(node, request.clone().into(), context.left()).await {
+                Err(CallError::NotLeader { leader, .. }) if context.left() > RETRY_PAUSE => hint = leader,
+                answer => return answer?.try_into().map_err(|_| CallError::Unknown),
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    };
+    context.finish(call, ask).await
+}
+
+fn route_key(context: &Context, name: &str) -> Result<RouteKey, Problem> {
+    let key = (context.tenant, DefinitionKind::Route, name.to_owned());
+    match context.app.backend.definitions().get(&key) {
+        Some(_) => Ok((key.0, key.2)),
+        None => {
+            let detail = format!("there is no route {name:?}; `holdfast route list` shows them");
+            Err(Problem::new(Kind::RouteNotFound, detail))
+        }
+    }
+}
+
+fn parse_id(text: &str) -> Option<(ShardId, DeadLetterId)> {
+    let (topic, rest) = text.split_once('-')?;
+    let (shard, number) = rest.split_once('-')?;
+    Some((
+        ShardId(shard.parse().ok()?),
+        (Topic::named(topic)?, number.parse().ok()?),
+    ))
+}
+
+/// An id that can exist in this cluster.
+fn existing_id(context: &Context, text: &str) -> Result<(ShardId, DeadLetterId), Problem> {
+    let backend = &context.app.backend;
+    parse_id(text)
+        .filter(|(shard, _)| shard.0 < backend.shard_count() && backend.level() >= Level::DEAD_LETTERS)
+        .ok_or_else(|| missing(text))
+}
+
+fn missing(id: &str) -> Problem {
+    let detail = format!("the route has no dead letter {id:?}; `holdfast route dead-letters list` shows them");
+    Problem::new(Kind::DeadLetterNotFound, detail)
+}
+
+fn view(shard: ShardId, DeadLetter { id, header, .. }: DeadLetter) -> RouteDeadLetter {
+    let (feed, number) = (id.0.name(), id.1);
+    RouteDeadLetter {
+        id: format!("{feed}-{}-{number}", shard.0),
+        feed,
+        shard: shard.0,
+        number,
+        device: header.device.to_string(),
+        stored_at: stamp::text(header.stored_at),
+        rejected_at: stamp::text(header.rejected_at),
+        reason: header.reason,
+        bytes: header.bytes,
+        replaying: header.is_replaying,
+        event: None,
+    }
+}
