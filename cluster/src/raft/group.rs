@@ -451,7 +451,7 @@ impl Group {
     }
 
     /// How far whoever follows the log has read.
-    fn followed(&self) -> Option<u64> {
+    pub(super) fn followed(&self) -> Option<u64> {
         let follower = *self.follower.lock().expect("no holder of this lock panics");
         follower
             .filter(|(_, at)| at.elapsed() < FOLLOWER_PATIENCE)

@@ -3,6 +3,7 @@
 //! A step is bound to the membership it was decided on: whoever decides on an old one is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -13,6 +14,10 @@ use serde::{Deserialize, Serialize};
 use super::group::Group;
 use super::machine::Position;
 use super::types::{term_of, ClientWriteError, TypeConfig};
+
+/// How long a change of voters waits for the backup writer, which reads the log once a second.
+const BACKUP_WAIT_MAX: Duration = Duration::from_secs(2);
+const BACKUP_POLL: Duration = Duration::from_millis(50);
 
 /// A group as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +91,9 @@ impl Group {
     /// The membership is another one by now, this node does not lead, or a former step is not
     /// committed yet.
     pub async fn step(&self, from: Position, step: Step) -> Result<(), StepError> {
+        if matches!(step, Step::Voters(_)) {
+            self.wait_for_backup().await;
+        }
         let (changes, retain) = match step {
             Step::AddLearner(node) => (ChangeMembers::AddNodes(BTreeMap::from([(node, ())])), true),
             Step::RemoveLearner(node) => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
@@ -100,6 +108,15 @@ impl Group {
         match self.raft.change_membership_if(changes, retain, [unchanged]).await {
             Ok(_) => Ok(()),
             Err(error) => Err(refusal(error)),
+        }
+    }
+
+    /// A new voter has no log before its snapshot. If it became leader before this node's backup writer had read that
+    /// far, the backup would have a gap.
+    async fn wait_for_backup(&self) {
+        let (applied, deadline) = (self.applied_index(), tokio::time::Instant::now() + BACKUP_WAIT_MAX);
+        while self.followed().is_some_and(|read| read < applied) && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(BACKUP_POLL).await;
         }
     }
 }
