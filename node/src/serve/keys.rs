@@ -16,9 +16,27 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// How often a node that starts looks whether it has caught up.
 const LOOK: Duration = Duration::from_secs(10);
 
+/// The state on disk may be older than a rotation that is only in the log, so a mismatch counts once the node has
+/// caught up. Without a quorum the node starts, and [`unfit`] decides later.
+///
 /// # Errors
 /// `Unfit`: keys that this node holds were wrapped by a root that it does not have.
-pub fn check(config: &NodeConfig, cluster: &Cluster) -> Result<(), ServeError> {
+pub async fn check_at_start(config: &NodeConfig, cluster: &Cluster) -> Result<(), ServeError> {
+    let Err(error) = check(config, cluster) else {
+        return Ok(());
+    };
+    if config.security.keyring.is_none() {
+        return Err(error);
+    }
+    cluster.wait_ready(LOOK).await;
+    if cluster.caught_up() {
+        return check(config, cluster);
+    }
+    warn!(%error, "the root key is checked again when this node has caught up");
+    Ok(())
+}
+
+fn check(config: &NodeConfig, cluster: &Cluster) -> Result<(), ServeError> {
     let known = *cluster.root().borrow();
     match known {
         Some(root) if !has(config, root) => Err(ServeError::Unfit(missing(config, root))),

@@ -119,7 +119,7 @@ async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, eve
     cluster.set_trace_source(Arc::new(|| {
         node_base::observe::trace::current().map(|t| t.to_traceparent())
     }));
-    if let Err(error) = keys::check(&config, &cluster) {
+    if let Err(error) = keys::check_at_start(&config, &cluster).await {
         cluster.shutdown(config.node.stop_deadline).await;
         return Err(error);
     }
