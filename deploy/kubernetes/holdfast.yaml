@@ -34,6 +34,7 @@ data:
     stop_deadline = "20s"
 
     [cluster]
+    # Give each cluster its own id, here and in `cert init --cluster`: it names the cluster's backups.
     id = "holdfast"
     secret_file = "/run/secrets/holdfast/cluster-secret"
     shards = 64

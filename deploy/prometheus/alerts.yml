@@ -256,6 +256,21 @@ groups:
 
   - name: holdfast-operations
     rules:
+      - alert: HoldfastBackupDamaged
+        expr: sum by (job) (increase(holdfast_backup_repairs_total[1h])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "Backup objects of {{ $labels.job }} were missing or damaged"
+          runbook: docs/operations.md#holdfastbackupdamaged
+
+      - alert: HoldfastBackupRetentionFailing
+        expr: max by (job) (holdfast_backup_problems{kind="retention"}) > 0
+        for: 2h
+        labels: { severity: ticket }
+        annotations:
+          summary: "Expired backup objects of {{ $labels.job }} are not deleted"
+          runbook: docs/operations.md#holdfastbackupretentionfailing
+
       - alert: HoldfastBackupOld
         # One node that reads the depot knows it for all.
         expr: min by (job) (holdfast_backup_restorable_age_seconds) > 300

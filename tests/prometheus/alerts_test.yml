@@ -328,6 +328,35 @@ tests:
         alertname: HoldfastPeerDisconnected
         exp_alerts: []
 
+  - name: a repaired backup, and a store that refuses deletes
+    interval: 1m
+    input_series:
+      - series: 'holdfast_backup_repairs_total{job="holdfast", instance="a"}'
+        values: '0x9 1x130'
+      - series: 'holdfast_backup_problems{job="holdfast", instance="a", kind="retention"}'
+        values: '0x9 1x130'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: HoldfastBackupDamaged
+        exp_alerts: []
+      - eval_time: 15m
+        alertname: HoldfastBackupDamaged
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: Backup objects of holdfast were missing or damaged
+              runbook: docs/operations.md#holdfastbackupdamaged
+      - eval_time: 90m
+        alertname: HoldfastBackupRetentionFailing
+        exp_alerts: []
+      - eval_time: 135m
+        alertname: HoldfastBackupRetentionFailing
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: Expired backup objects of holdfast are not deleted
+              runbook: docs/operations.md#holdfastbackupretentionfailing
+
   - name: a backup that stands still, seen by one node that still reads the depot
     interval: 15s
     input_series:

@@ -323,3 +323,75 @@ fn root_keys_are_judged_with_the_configuration() {
     let root = fs::read_to_string(founders.path().join("root.key")).unwrap();
     assert!(code == 0 && !said.contains(&root), "{code} {said}");
 }
+
+#[test]
+fn after_a_prompt_rotation_the_node_starts_and_the_backup_restores_with_the_new_key() {
+    let (old, new) = (root_key(), root_key());
+    let store = tempfile::tempdir().unwrap();
+    let (place, restored) = (store.path().join("backup"), store.path().join("restored"));
+    let place = place.to_str().unwrap();
+    let mut founders = founders(1, "root_key_file = \"root.key\"");
+    let restart = |founders: &mut Founders, roots: &[&str]| {
+        write_root(founders, "root.key", roots);
+        founders.kill(1);
+        founders.start_with(
+            1,
+            &[("HOLDFAST_BACKUP_DEPOT", place), ("HOLDFAST_BACKUP_INTERVAL", "1s")],
+        );
+        serves(founders, 1);
+    };
+    let backup = |founders: &Founders| founders.http(1, TOKEN).get("/api/v1/backups").expect(200).json();
+    let rewrap = |founders: &Founders| {
+        let url = format!("http://{}", founders.http_at(1));
+        eventually("the first root key is in use", || {
+            let (code, text) = told(&holdfast(&["cluster", "rewrap", "--url", &url, "--token", TOKEN]));
+            (code == 0).then_some(text)
+        })
+    };
+    restart(&mut founders, &[&old]);
+    register(&founders, "lamp");
+    let name = eventually("the first backup", || {
+        backup(&founders)["name"].as_str().map(str::to_owned)
+    });
+    eventually("the manifest lists the key", || {
+        let manifest: Value = serde_json::from_slice(&fs::read(format!("{place}/{name}/manifest.json")).ok()?).ok()?;
+        (!manifest["root_keys"].as_object()?.is_empty()).then_some(())
+    });
+    // The old key is in the state on disk, and the new one only in the log.
+    founders
+        .http(1, TOKEN)
+        .send("POST", "/api/v1/cluster/nodes/1/flush", &[], "");
+    restart(&mut founders, &[&new, &old]);
+    let text = rewrap(&founders);
+    assert!(text.contains("need the old root key: keep it until 2"), "{text}");
+    restart(&mut founders, &[&new]);
+
+    let since = founders
+        .http(1, TOKEN)
+        .send("PUT", "/api/v1/devices/clock", &[], "{}")
+        .json();
+    eventually("a restore point, and a report of the missing key", || {
+        let backup = backup(&founders);
+        let is_reported = backup["problems"]
+            .as_array()?
+            .iter()
+            .any(|problem| problem["kind"] == "root_key");
+        (is_reported && backup["restorable"].as_str() > since["updated_at"].as_str()).then_some(())
+    });
+    let key = founders.path().join("root.key");
+    let (key, dir) = (key.to_str().unwrap(), restored.to_str().unwrap());
+    let restore = [
+        "backup",
+        "restore",
+        "--from",
+        place,
+        "--nodes",
+        "1",
+        "--dir",
+        dir,
+        "--root-key-file",
+        key,
+    ];
+    let (code, text) = told(&holdfast(&restore));
+    assert_eq!(code, 0, "{text}");
+}

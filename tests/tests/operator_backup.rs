@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use holdfast_tests::clients::dev::{binary, Cluster};
+use holdfast_tests::clients::dev::{binary, free_ports, Cluster};
 use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::store::{Store, KEY_ID, SECRET};
 use rand::rngs::StdRng;
@@ -322,4 +322,110 @@ fn a_node_that_is_killed_while_it_uploads_leaves_a_whole_backup() {
         whole.err
     );
     cluster.assert_no_panic();
+}
+
+/// Runs `holdfast backup restore` of one node into a new directory.
+fn restore(place: &str, more: &[&str]) -> (tempfile::TempDir, Ended) {
+    let dir = tempfile::Builder::new().prefix("holdfast-client-").tempdir().unwrap();
+    let (to, port) = (dir.path().to_str().unwrap(), free_ports(10).to_string());
+    let args = [
+        "backup",
+        "restore",
+        "--from",
+        place,
+        "--nodes",
+        "1",
+        "--base-port",
+        &port,
+        "--dir",
+        to,
+    ];
+    let ended = holdfast(&[&args[..], &["--output", "json"], more].concat(), &[]);
+    (dir, ended)
+}
+
+#[test]
+fn a_restore_falls_back_past_damaged_objects_and_says_so() {
+    let depot = tempfile::tempdir().unwrap();
+    let place = depot.path().to_str().unwrap();
+    let lost = cluster(1, place, &[]);
+    backed_up(&lost);
+    let http = lost.http(1);
+    for id in ["lamp-1", "private-1"] {
+        http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
+    }
+    let create = [
+        "backup",
+        "create",
+        "--dir",
+        lost.path().to_str().unwrap(),
+        "--output",
+        "json",
+    ];
+    let before_erasure = holdfast(&create, &[]).json()["restorable"].as_str().unwrap().to_owned();
+    http.send("DELETE", "/api/v1/devices/private-1?erase=true", &[], "")
+        .expect(204);
+    lost.kill(1);
+
+    let all = files(depot.path());
+    let last_in = |folder: &str| {
+        all.iter()
+            .rfind(|file| file.to_str().unwrap().contains(folder))
+            .unwrap()
+    };
+    for folder in ["/base/00000/", "/base/catalog/", "/erased/"] {
+        let mut bytes = std::fs::read(last_in(folder)).unwrap();
+        bytes[0] ^= 1;
+        std::fs::write(last_in(folder), bytes).unwrap();
+    }
+    let (_dir, ended) = restore(place, &["--to", &before_erasure]);
+    assert_eq!(ended.json()["devices"], 2, "the clock and the lamp");
+    assert_eq!(ended.err.matches("older full backup").count(), 2, "{}", ended.err);
+    assert!(ended.err.contains("the erasure was applied"), "{}", ended.err);
+
+    std::fs::write(last_in("/reached/"), "").unwrap();
+    let (_dir, ended) = restore(place, &[]);
+    assert_eq!(ended.json()["devices"], 2);
+    assert!(ended.err.contains("progress file"), "{}", ended.err);
+}
+
+#[test]
+fn an_erasure_in_a_restored_cluster_covers_the_backup_that_it_came_from() {
+    let depot = tempfile::tempdir().unwrap();
+    let place = depot.path().to_str().unwrap();
+    let lost = cluster(1, place, &[]);
+    lost.http(1)
+        .send("PUT", "/api/v1/devices/private-1", &[], "")
+        .expect(201);
+    backed_up(&lost);
+    let name = lost.http(1).get("/api/v1/backups").json()["name"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    lost.kill(1);
+
+    let (dir, ended) = restore(place, &[]);
+    assert_eq!(ended.json()["devices"], 2);
+    let successor = Cluster::start_in(
+        dir,
+        &[("HOLDFAST_BACKUP_DEPOT", place), ("HOLDFAST_BACKUP_INTERVAL", "1s")],
+    );
+    let http = successor.http(1);
+    eventually("the successor writes its backup", || {
+        http.get("/api/v1/backups").json()["restorable"].as_str().map(|_| ())
+    });
+    http.send("DELETE", "/api/v1/devices/private-1?erase=true", &[], "")
+        .expect(204);
+    assert_eq!(restore(place, &["--name", &name]).1.json()["devices"], 1);
+}
+
+#[test]
+fn reading_a_directory_that_does_not_exist_creates_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let typo = dir.path().join("typo");
+    for command in ["list", "verify"] {
+        let ended = holdfast(&["backup", command, "--from", typo.to_str().unwrap()], &[]);
+        assert!(ended.code == 65 && ended.err.contains("No such file"), "{}", ended.err);
+        assert!(!typo.exists());
+    }
 }

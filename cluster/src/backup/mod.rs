@@ -5,6 +5,7 @@
 
 mod base;
 mod founding;
+mod inspection;
 mod receipts;
 mod renewal;
 mod restoration;
@@ -20,7 +21,7 @@ pub use receipts::receipts_of;
 pub use renewal::Renewed;
 pub use restoration::{GroupReplay, GroupRows, Replayed, Restoration};
 pub use reverted::{Reverted, RevertedKind};
-pub use roots::roots_of;
+pub use roots::{active_root_in_entry, active_root_in_row, roots_of};
 pub use source::Source;
 
 #[cfg(test)]

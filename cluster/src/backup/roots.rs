@@ -7,8 +7,9 @@ use actors::device::{Credentials, DeviceState, Key, RootId};
 use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
-use super::Row;
-use crate::catalog::{Access, Catalog, ACCESS_ROW, ROOT_ROW, ROW};
+use super::{Logged, Row};
+use crate::catalog::{Access, Catalog, CatalogCommand, ACCESS_ROW, ROOT_ROW, ROW};
+use crate::raft::machine::PAYLOAD_APP;
 use crate::storage::keys::{DEVICE, EXTRA};
 
 /// Adds the root keys by which keys in this row are wrapped.
@@ -49,6 +50,23 @@ pub fn roots_of((key, value): &Row, found: &mut BTreeSet<RootId>) -> io::Result<
         _ => {}
     }
     Ok(())
+}
+
+/// The root key that wraps new keys, if this row of the catalog names it.
+pub fn active_root_in_row((key, value): &Row) -> Option<RootId> {
+    match key.split_first()? {
+        (&EXTRA, ROOT_ROW) => read(value).ok()?,
+        _ => None,
+    }
+}
+
+/// The root key that wraps new keys from this entry of the catalog's log on, if the entry changes it.
+pub fn active_root_in_entry(entry: &Logged) -> Option<RootId> {
+    let command = entry.payload.as_ref()?.strip_prefix(&[PAYLOAD_APP])?;
+    match read::<CatalogCommand>(command).ok()? {
+        CatalogCommand::UseRoot(root) => Some(root),
+        _ => None,
+    }
 }
 
 fn read<T: DeserializeOwned>(value: &[u8]) -> io::Result<T> {

@@ -300,6 +300,8 @@ export interface Backups {
   depot?: string | null;
   oldest?: string | null;
   restorable?: string | null;
+  continuous_since?: string | null;
+  problems?: { kind: string; message: string; advice: string }[];
   age_seconds?: number | null;
   interval_seconds: number;
   waiting_bytes: number;

@@ -28,11 +28,17 @@ export function Backups() {
               The depot refuses, since <Ago at={body.trouble.since} />: {body.trouble.error}
             </p>
           )}
+          {body.problems?.map((found) => (
+            <p key={found.message} className="trouble" role="alert">
+              Problem: {found.message}; {found.advice}.
+            </p>
+          ))}
           <Facts
             facts={[
               ['Depot', body.depot],
-              ['Any moment from', body.oldest ? moment(body.oldest) : '–'],
-              ['to', body.restorable ? moment(body.restorable) : '–'],
+              ['Oldest full backup', body.oldest ? moment(body.oldest) : '–'],
+              ['Without a gap since', body.continuous_since ? moment(body.continuous_since) : '–'],
+              ['Newest restore point', body.restorable ? moment(body.restorable) : <Badge key="none" tone="bad">none</Badge>],
               ['Written every', span(body.interval_seconds * 1000)],
               ['Waits for the depot', bytes(body.waiting_bytes)],
               ['Last restored for a trial', body.last_passed ? <Ago key="passed" at={body.last_passed.at} /> : <Badge tone="warn">never</Badge>],

@@ -194,11 +194,14 @@ function Backup() {
           ) : (
             <Badge tone="warn">Never restored yet</Badge>
           )}{' '}
-          {body.restorable && (
+          {body.restorable ? (
             <>
               Everything up to <Ago at={body.restorable} /> can be restored.
             </>
-          )}
+          ) : (
+            <Badge tone="bad">No restore point</Badge>
+          )}{' '}
+          {(body.trouble || !!body.problems?.length) && <Badge tone="bad">The backup has a problem</Badge>}
         </p>
       )}
     </Panel>

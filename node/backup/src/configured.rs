@@ -30,11 +30,14 @@ pub fn depot(config: &NodeConfig) -> Option<DepotSettings> {
 
 pub fn keeper(config: &NodeConfig) -> KeeperSettings {
     let backup = &config.backup;
+    let root_keys = config.security.keyring.iter().flat_map(|keyring| keyring.ids());
     KeeperSettings {
         interval: backup.interval,
         keep: backup.keep,
         spool_dir: config.node.data_dir.join(SPOOL),
         spool_bytes_max: backup.spool_bytes,
         base_bytes_per_second: backup.rate_bytes,
+        ancestors: crate::lineage::read_ancestors(&config.node.data_dir.join("state")),
+        root_keys: root_keys.map(|id| id.to_string()).collect(),
     }
 }

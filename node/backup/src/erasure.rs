@@ -7,40 +7,103 @@ use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::depot::{Depot, DepotError};
-use crate::layout::{time_text, History};
+use crate::layout::{time_of, time_text, History};
 use crate::library::histories;
+use crate::lineage::{are_related, last_write, unless_foreign, Lineage};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Erasure {
     pub device: DeviceKey,
     /// A device of this name that was registered later is another one.
     pub at: Timestamp,
+    /// Of the erasing cluster, so that the erasure applies even if its manifest is lost.
+    #[serde(default)]
+    pub lineage: Lineage,
 }
 
 impl Erasure {
     /// The name of its object, within the folder of those.
     pub fn file(&self) -> String {
-        let hash = xxhash_rust::xxh3::xxh3_64(self.device.to_string().as_bytes());
-        format!("{}-{hash:016x}.json", time_text(self.at))
+        format!("{}-{:016x}.json", time_text(self.at), hash(&self.device))
     }
 }
 
-/// Everything that was erased in a cluster, the last time of each device; also in what was restored from it.
+/// The erasures that apply to one backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Erasures {
+    /// The last erasure of each device.
+    pub devices: Vec<(DeviceKey, Timestamp)>,
+    /// Records that cannot be read. They still apply: the name of a record holds the time and a hash of the device.
+    pub damaged: Vec<DepotError>,
+    by_hash: BTreeMap<u64, Timestamp>,
+}
+
+impl Erasures {
+    /// When the device was last erased.
+    pub fn erased_at(&self, device: &DeviceKey) -> Option<Timestamp> {
+        let found = self.devices.binary_search_by(|(key, _)| key.cmp(device));
+        let recorded = found.ok().map(|index| self.devices[index].1);
+        recorded.max(self.by_hash.get(&hash(device)).copied())
+    }
+}
+
+/// The erasures that a restore of `history` applies: its own, those of its ancestors, and those of related clusters
+/// that have replaced it.
 ///
 /// # Errors
 /// See [`DepotError`]. Without this list nothing may be restored.
-pub async fn erasures(depot: &Depot, cluster_id: &str) -> Result<Vec<(DeviceKey, Timestamp)>, DepotError> {
-    let mut found: BTreeMap<DeviceKey, Timestamp> = BTreeMap::new();
-    for history in histories(depot, Some(cluster_id)).await? {
-        for listed in depot.list(&history.erased_all()).await? {
-            let Some(erasure) = depot.get_json::<Erasure>(&listed.name).await? else {
-                continue;
-            };
-            let at = found.entry(erasure.device).or_default();
-            *at = erasure.at.max(*at);
+pub async fn erasures(depot: &Depot, history: &History) -> Result<Erasures, DepotError> {
+    let lineage = Lineage::read(depot, history).await?;
+    let last_write = last_write(depot, history).await?;
+    let mut found = Erasures::default();
+    let mut devices: BTreeMap<DeviceKey, Timestamp> = BTreeMap::new();
+    for source in histories(depot, None).await? {
+        let records = unless_foreign(depot.list(&source.erased_all()).await, (history, &source))?;
+        let Some(records) = records.filter(|records| !records.is_empty()) else {
+            continue;
+        };
+        let of_source = Lineage::read(depot, &source).await?;
+        let applies = |of_source: &Lineage, at: Timestamp| {
+            source == *history
+                || lineage.descends_from(&source)
+                || are_related((history, &lineage), (&source, of_source)) && of_source.has_replaced(last_write, at)
+        };
+        for record in records {
+            match depot.get_json::<Erasure>(&record.name).await {
+                Ok(Some(erasure)) => {
+                    let of_source = match of_source.ancestors.is_empty() {
+                        true => &erasure.lineage,
+                        false => &of_source,
+                    };
+                    if applies(of_source, erasure.at) {
+                        let at = devices.entry(erasure.device).or_default();
+                        *at = erasure.at.max(*at);
+                    }
+                }
+                Ok(None) => {}
+                Err(error @ DepotError::Damaged { .. }) => {
+                    if let Some((at, hash)) = parse_name(&record.name).filter(|(at, _)| applies(&of_source, *at)) {
+                        let last = found.by_hash.entry(hash).or_default();
+                        *last = at.max(*last);
+                        found.damaged.push(error);
+                    }
+                }
+                Err(error) => return Err(error),
+            }
         }
     }
-    Ok(found.into_iter().collect())
+    found.devices = devices.into_iter().collect();
+    Ok(found)
+}
+
+fn hash(device: &DeviceKey) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(device.to_string().as_bytes())
+}
+
+/// The time and the device's hash in the name of a record.
+pub(crate) fn parse_name(object: &str) -> Option<(Timestamp, u64)> {
+    let (time, hash) = object.rsplit('/').next()?.strip_suffix(".json")?.split_once('-')?;
+    Some((time_of(time)?, u64::from_str_radix(hash, 16).ok()?))
 }
 
 /// Writes an erasure into the depot at once. A running node has [`crate::keeper::Keeper::erase`].

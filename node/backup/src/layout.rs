@@ -8,6 +8,9 @@
 //!   erased/TIME-HASH.json                a device that a person asked to erase
 //!   drills/TIME.json                     how a drill went
 //!   roots/NODE.json                      which file has the root key of a node
+//!   manifest.json                        the cluster, its retention period and the backups it descends from
+//!   damaged.json                         objects that failed the background checksum verification
+//!   retention.json                       the error of the last retention run, if it failed
 //!   wanted.json                          somebody wants new bases
 //! ```
 
@@ -49,6 +52,22 @@ impl History {
             .strip_prefix(cluster_id)
             .and_then(|rest| rest.strip_prefix('-'));
         rest.is_some_and(|rest| rest.len() == 8 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    }
+
+    pub fn cluster_id(&self) -> &str {
+        self.folder.rsplit_once('-').unwrap_or_default().0
+    }
+
+    pub fn manifest(&self) -> String {
+        format!("{}/manifest.json", self.folder)
+    }
+
+    pub fn damage_report(&self) -> String {
+        format!("{}/damaged.json", self.folder)
+    }
+
+    pub fn retention_report(&self) -> String {
+        format!("{}/retention.json", self.folder)
     }
 
     pub fn bases(&self) -> String {
@@ -170,7 +189,7 @@ pub fn time_text(at: Timestamp) -> String {
     text.replace(['-', ':'], "")
 }
 
-fn time_of(text: &str) -> Option<Timestamp> {
+pub(crate) fn time_of(text: &str) -> Option<Timestamp> {
     let format = format_description!("[year][month][day]T[hour][minute][second].[subsecond digits:3]Z");
     let when: OffsetDateTime = PrimitiveDateTime::parse(text, format).ok()?.assume_utc();
     let ms = when.unix_timestamp_nanos() / 1_000_000;

@@ -14,6 +14,8 @@ pub mod format;
 pub mod keeper;
 pub mod layout;
 pub mod library;
+pub mod lineage;
+pub mod manifest;
 pub mod origin;
 pub mod reached;
 pub mod restore;

@@ -54,14 +54,14 @@ pub fn groups(shard_count: u16) -> impl Iterator<Item = ShardId> {
     (0..shard_count).map(ShardId).chain([ShardId::CATALOG])
 }
 
-/// The documents of all nodes that ever wrote one.
+/// The documents of all nodes that ever wrote one. Damaged documents are skipped.
 ///
 /// # Errors
 /// See [`DepotError`].
 pub async fn read_all(depot: &Depot, history: &History) -> Result<Vec<Reached>, DepotError> {
     let mut all = Vec::new();
     for listed in depot.list(&history.reached_all()).await? {
-        all.extend(depot.get_json(&listed.name).await?);
+        all.extend(depot.get_json_if_valid(&listed.name).await?);
     }
     Ok(all)
 }
@@ -72,7 +72,7 @@ pub async fn read_all(depot: &Depot, history: &History) -> Result<Vec<Reached>, 
 /// See [`DepotError`].
 pub async fn read_of(depot: &Depot, history: &History, nodes: &[NodeId]) -> Result<Vec<Reached>, DepotError> {
     let names: Vec<String> = nodes.iter().map(|node| history.reached(*node)).collect();
-    let all = try_join_all(names.iter().map(|name| depot.get_json(name))).await?;
+    let all = try_join_all(names.iter().map(|name| depot.get_json_if_valid(name))).await?;
     Ok(all.into_iter().flatten().collect())
 }
 

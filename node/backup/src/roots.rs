@@ -30,7 +30,7 @@ pub async fn tell(depot: &Depot, history: &History, told: &KeyFile) -> Result<()
 pub async fn told(depot: &Depot, history: &History) -> Result<Vec<KeyFile>, DepotError> {
     let mut found = Vec::new();
     for listed in depot.list(&format!("{}/roots", history.folder)).await? {
-        found.extend(depot.get_json(&listed.name).await?);
+        found.extend(depot.get_json_if_valid(&listed.name).await?);
     }
     Ok(found)
 }

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::depot::{Depot, DepotError};
 use crate::drill_monitor::DrillMonitor;
 use crate::drills::{self, DrillReport};
-use crate::erasure::{self, Erasure};
+use crate::erasure;
 use crate::keeper::{Groups, Keeper, State, Trouble};
 use crate::layout::{BaseName, History};
 use crate::settings::{DepotSettings, KeeperSettings};
@@ -34,6 +34,7 @@ pub struct Service {
     pub drills: DrillMonitor,
     place: String,
     interval: Duration,
+    keep: Duration,
     opened: OnceLock<Opened>,
     /// Why there is no keeper yet.
     trouble: Mutex<Option<Trouble>>,
@@ -58,6 +59,8 @@ pub struct Overview {
     pub state: State,
     /// From one writing of what is new to the next.
     pub interval: Duration,
+    /// The retention period.
+    pub keep: Duration,
     pub depot: Result<Found, DepotError>,
 }
 
@@ -66,6 +69,8 @@ pub struct Overview {
 pub struct Found {
     /// The oldest moment for which every shard has a base.
     pub oldest: Option<Timestamp>,
+    /// Since when no shard has needed a new full backup because of a gap.
+    pub continuous_since: Option<Timestamp>,
     pub bases: Option<Bases>,
     pub last_drill: Option<DrillReport>,
     pub last_passed: Option<DrillReport>,
@@ -86,6 +91,7 @@ impl Service {
             drills: DrillMonitor::default(),
             place: depot.place.clone(),
             interval: keeper.interval,
+            keep: keeper.keep,
             opened: OnceLock::new(),
             trouble: Mutex::new(None),
             faults,
@@ -94,6 +100,7 @@ impl Service {
 
     /// Starts the keeper; returns once that is done.
     pub async fn start(&self, groups: Arc<dyn Groups>, depot: DepotSettings, keeper: KeeperSettings) {
+        gauge!(names::BACKUP_RESTORABLE_AGE).set(f64::INFINITY);
         loop {
             let (groups, depot, keeper) = (groups.clone(), depot.clone(), keeper.clone());
             let (now, faults) = (groups.now(), self.faults.clone());
@@ -109,7 +116,6 @@ impl Service {
                 Ok(Err(error)) => error,
                 Err(panic) => panic.to_string(),
             };
-            gauge!(names::BACKUP_RESTORABLE_AGE).set(f64::INFINITY);
             let before = self.trouble().take();
             if before.as_ref().is_none_or(|before| before.error != error) {
                 tracing::warn!(error, place = self.place, "no backup is made; trying again");
@@ -129,11 +135,13 @@ impl Service {
                     restorable: None,
                     looked: None,
                     trouble: self.trouble().clone(),
+                    problems: Vec::new(),
                     objects: 0,
                     bytes: 0,
                     spool_bytes: 0,
                 },
                 interval: self.interval,
+                keep: self.keep,
                 depot: Ok(Found::default()),
             };
         };
@@ -146,6 +154,7 @@ impl Service {
         Overview {
             state,
             interval: self.interval,
+            keep: self.keep,
             depot,
         }
     }
@@ -164,14 +173,20 @@ impl Service {
     /// # Errors
     /// `Kept`: it lies on this node's disk, and is sent as soon as the depot answers.
     pub async fn erase(&self, device: DeviceKey, at: Timestamp) -> Result<(), NotErased> {
-        let erasure = Erasure { device, at };
-        let written = match self.of_history() {
-            Ok((depot, history)) => within(erasure::erase(depot, &history, &erasure)).await,
-            Err(error) => Err(error),
+        let written = match (self.of_history(), self.opened.get()) {
+            (Ok((depot, history)), Some(opened)) => {
+                within(erasure::erase(
+                    depot,
+                    &history,
+                    &opened.keeper.erasure(device.clone(), at),
+                ))
+                .await
+            }
+            (result, _) => Err(result.err().unwrap_or_else(|| DepotError::Unreachable(just_begun()))),
         };
         let Err(error) = written else { return Ok(()) };
         let kept = match self.opened.get() {
-            Some(opened) => opened.keeper.erase(erasure.device, at),
+            Some(opened) => opened.keeper.erase(device, at),
             None => Err(std::io::ErrorKind::NotConnected.into()),
         };
         match kept {
@@ -209,7 +224,7 @@ impl Opened {
         (settings, faults): (&DepotSettings, &Arc<Faults>),
         keeper: KeeperSettings,
     ) -> Result<Self, String> {
-        let open = || match Depot::open(settings) {
+        let open = || match Depot::create(settings) {
             Ok(depot) => Ok(depot.under(faults)),
             Err(error) => Err(error.to_string()),
         };
@@ -239,8 +254,12 @@ async fn find(depot: &Depot, history: &History) -> Result<Found, DepotError> {
         Bases { since, done, total }
     });
     let (last_drill, last_passed) = drills::last(depot, history).await?;
+    let oldest = firsts.and_then(|firsts| firsts.into_iter().max());
+    let complete = reached::groups(shard_count).map(|shard| reached::newest(&all, shard)?.whole);
+    let complete: Option<Vec<Timestamp>> = complete.collect();
     Ok(Found {
-        oldest: firsts.and_then(|firsts| firsts.into_iter().max()),
+        oldest,
+        continuous_since: complete.and_then(|complete| complete.into_iter().chain(oldest).max()),
         bases,
         last_drill,
         last_passed,

@@ -4,6 +4,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The default of `backup.keep`.
+pub const KEEP_DEFAULT: Duration = Duration::from_secs(35 * 24 * 3600);
+
 /// Text that is in no log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub String);
@@ -57,16 +60,22 @@ pub struct KeeperSettings {
     pub spool_bytes_max: u64,
     /// Bytes a second of a base that is sent. Default 32 MiB.
     pub base_bytes_per_second: u64,
+    /// The backups that this node's state was restored from; see [`crate::lineage`].
+    pub ancestors: Vec<String>,
+    /// The check values of the root keys that this node has.
+    pub root_keys: Vec<String>,
 }
 
 impl KeeperSettings {
     pub fn new(spool_dir: PathBuf) -> Self {
         Self {
             interval: Duration::from_secs(10),
-            keep: Duration::from_secs(35 * 24 * 3600),
+            keep: KEEP_DEFAULT,
             spool_dir,
             spool_bytes_max: 1 << 30,
             base_bytes_per_second: 32 << 20,
+            ancestors: Vec::new(),
+            root_keys: Vec::new(),
         }
     }
 }

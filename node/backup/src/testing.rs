@@ -216,6 +216,8 @@ impl Moment for Rows {
 pub struct Flaky {
     store: InMemory,
     pub is_away: AtomicBool,
+    /// An object that cannot be deleted.
+    pub locked: Mutex<Option<String>>,
 }
 
 impl Flaky {
@@ -271,8 +273,16 @@ impl ObjectStore for Flaky {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        let locked = self.locked.lock().unwrap().clone();
+        let locations = locations.map(move |location| match location {
+            Ok(path) if Some(path.to_string()) == locked => Err(Error::PermissionDenied {
+                path: path.to_string(),
+                source: "protected by Object Lock".into(),
+            }),
+            other => other,
+        });
         match self.check() {
-            Ok(()) => self.store.delete_stream(locations),
+            Ok(()) => self.store.delete_stream(locations.boxed()),
             Err(error) => stream::iter([Err(error)]).boxed(),
         }
     }

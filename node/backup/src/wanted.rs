@@ -21,7 +21,7 @@ pub async fn want(depot: &Depot, history: &History, at: Timestamp) -> Result<(),
 }
 
 pub(crate) async fn read(depot: &Depot, history: &History) -> Result<Option<Timestamp>, DepotError> {
-    let wanted: Option<Wanted> = depot.get_json(&history.wanted()).await?;
+    let wanted: Option<Wanted> = depot.get_json_if_valid(&history.wanted()).await?;
     Ok(wanted.map(|wanted| wanted.at))
 }
 

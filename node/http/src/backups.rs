@@ -4,6 +4,7 @@ use actix_web::HttpResponse;
 use actors::id::DeviceKey;
 use node_backup::drill_monitor::DrillStatus;
 use node_backup::drills::DrillReport;
+use node_backup::keeper::BackupProblem;
 use node_backup::service::{Bases, NotErased, Overview, Service};
 use node_backup::DepotError;
 use node_base::clock::now;
@@ -26,11 +27,17 @@ pub struct BackupView {
     pub oldest: Option<String>,
     /// … and the newest. Null: none yet.
     pub restorable: Option<String>,
+    /// The backup has had no gap since this moment. Null: it has one, or no full backup yet.
+    pub continuous_since: Option<String>,
     /// How old the newest is.
     pub age_seconds: Option<f64>,
     /// From one writing of what is new to the next.
     pub interval_seconds: f64,
+    /// The retention period, `backup.keep`.
+    pub keep_seconds: u64,
     pub trouble: Option<TroubleView>,
+    /// What the checks of the store have found.
+    pub problems: Vec<BackupProblemView>,
     /// Bytes that wait on this node's disk for the depot.
     pub waiting_bytes: u64,
     /// The new bases that somebody asked for last.
@@ -49,6 +56,24 @@ pub struct BackupView {
 pub struct TroubleView {
     pub since: String,
     pub error: String,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct BackupProblemView {
+    /// `store`, `gap`, `stalled`, `incomplete`, `retention` or `root_key`.
+    pub kind: String,
+    pub message: String,
+    pub advice: String,
+}
+
+impl From<BackupProblem> for BackupProblemView {
+    fn from(problem: BackupProblem) -> Self {
+        Self {
+            kind: problem.kind.as_str().to_owned(),
+            message: problem.message,
+            advice: problem.advice.to_owned(),
+        }
+    }
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -98,9 +123,12 @@ impl BackupView {
             name: None,
             oldest: None,
             restorable: None,
+            continuous_since: None,
             age_seconds: None,
             interval_seconds: 0.0,
+            keep_seconds: 0,
             trouble: None,
+            problems: Vec::new(),
             waiting_bytes: 0,
             bases: None,
             last_drill: None,
@@ -111,7 +139,12 @@ impl BackupView {
     }
 
     fn of(overview: Overview, mut drills: DrillStatus) -> Self {
-        let Overview { state, interval, depot } = overview;
+        let Overview {
+            state,
+            interval,
+            keep,
+            depot,
+        } = overview;
         let trouble = state.trouble.map(|trouble| TroubleView {
             since: stamp::text(trouble.since),
             error: trouble.error,
@@ -134,9 +167,15 @@ impl BackupView {
             // Before the first whole moment there is no oldest either.
             oldest: found.oldest.filter(|_| state.restorable.is_some()).map(stamp::text),
             restorable: state.restorable.map(stamp::text),
+            continuous_since: found
+                .continuous_since
+                .filter(|since| Some(*since) <= state.restorable)
+                .map(stamp::text),
             age_seconds: age,
             interval_seconds: interval.as_secs_f64(),
+            keep_seconds: keep.as_secs(),
             trouble: trouble.or(unread),
+            problems: state.problems.into_iter().map(BackupProblemView::from).collect(),
             waiting_bytes: state.spool_bytes,
             bases: found.bases.map(BasesView::from),
             next_drill_at: drills.next_at().map(stamp::text),

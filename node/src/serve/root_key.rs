@@ -38,7 +38,7 @@ pub fn tell(config: &NodeConfig, cluster: &Cluster) {
                 tokio::time::sleep(FOUNDING_LOOK).await;
                 continue;
             };
-            let told = async { roots::tell(&Depot::open(&settings)?, &history, &told).await };
+            let told = async { roots::tell(&Depot::create(&settings)?, &history, &told).await };
             match told.await {
                 Ok(()) => return,
                 Err::<(), DepotError>(error) => debug!(%error, "the depot is not told yet where the root key is"),

@@ -70,6 +70,14 @@ impl DepotError {
         }
     }
 
+    /// The object that is damaged or missing; `None` for errors of the store as a whole.
+    pub fn lost_object(&self) -> Option<&str> {
+        match self {
+            Self::Damaged { object, .. } | Self::Missing(object) => Some(object),
+            _ => None,
+        }
+    }
+
     pub(crate) fn damaged(object: &str, offset: u64, what: impl ToString) -> Self {
         Self::Damaged {
             object: object.to_owned(),

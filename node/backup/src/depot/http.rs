@@ -15,47 +15,68 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// Without a byte of the answer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// A client that follows no redirects and uses no proxies.
-///
-/// # Errors
-/// Says what is wrong with the certificates.
-pub fn client(roots: Option<&std::path::Path>, encrypted: bool) -> Result<reqwest::Client, String> {
-    let mut builder = reqwest::Client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_DEADLINE)
-        .read_timeout(SILENCE_MAX);
-    if encrypted {
-        builder = node_base::https::believing(builder, node_base::https::roots(roots)?)?;
-    }
-    builder.build().map_err(|error| error.to_string())
+/// The slowest uplink on which an upload succeeds: 128 kbit/s.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 16_000;
+
+/// HTTP clients that follow no redirects and use no proxies.
+#[derive(Clone, Debug)]
+pub struct Connector {
+    requests: reqwest::Client,
+    /// Has no read timeout, because reqwest counts the time of the upload against it.
+    uploads: reqwest::Client,
 }
 
-#[derive(Debug)]
-pub struct Connector(pub reqwest::Client);
+impl Connector {
+    /// # Errors
+    /// Says what is wrong with the certificates.
+    pub fn new(roots: Option<&std::path::Path>, encrypted: bool) -> Result<Self, String> {
+        let build = |builder: reqwest::ClientBuilder| -> Result<reqwest::Client, String> {
+            let mut builder = builder
+                .no_proxy()
+                .redirect(reqwest::redirect::Policy::none())
+                .connect_timeout(CONNECT_DEADLINE);
+            if encrypted {
+                builder = node_base::https::believing(builder, node_base::https::roots(roots)?)?;
+            }
+            builder.build().map_err(|error| error.to_string())
+        };
+        Ok(Self {
+            requests: build(reqwest::Client::builder().read_timeout(SILENCE_MAX))?,
+            uploads: build(reqwest::Client::builder())?,
+        })
+    }
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Service(self.0.clone())))
+        Ok(HttpClient::new(self.clone()))
     }
 }
 
-#[derive(Debug)]
-struct Service(reqwest::Client);
+fn upload_timeout(bytes: usize) -> Duration {
+    SILENCE_MAX + Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_SECOND_MIN)
+}
 
 #[async_trait]
-impl HttpService for Service {
+impl HttpService for Connector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
         let url = parts.uri.to_string().parse();
         let url = url.map_err(|error| HttpError::new(HttpErrorKind::Unknown, io::Error::other(format!("{error}"))))?;
         let mut request = reqwest::Request::new(parts.method, url);
         *request.headers_mut() = parts.headers;
+        let client = match request.method() == http::Method::PUT {
+            true => {
+                *request.timeout_mut() = Some(upload_timeout(body.content_length()));
+                &self.uploads
+            }
+            false => &self.requests,
+        };
         *request.body_mut() = Some(match body.as_bytes() {
             Some(bytes) => bytes.clone().into(),
             None => reqwest::Body::wrap(body),
         });
-        let answer = self.0.execute(request).await.map_err(failed)?;
+        let answer = client.execute(request).await.map_err(failed)?;
         let answer: http::Response<reqwest::Body> = answer.into();
         let (parts, body) = answer.into_parts();
         Ok(HttpResponse::from_parts(
@@ -92,4 +113,17 @@ fn broken_off(error: &reqwest::Error) -> HttpErrorKind {
     }
     // A connection that the store had closed while it waited for its next request.
     HttpErrorKind::Request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_upload_timeout_grows_with_the_size() {
+        assert_eq!(upload_timeout(500), SILENCE_MAX);
+        let part = 8 << 20;
+        let at_128_kbit = Duration::from_secs(part as u64 * 8 / 128_000);
+        assert!(upload_timeout(part) > at_128_kbit);
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! An object is there whole or not at all. Knows nothing of what is in them.
 
+mod checksum;
 mod error;
 mod fault;
 mod http;
@@ -61,7 +62,16 @@ pub struct Listed {
 }
 
 impl Depot {
-    /// Opens a directory, or prepares to ask a bucket.
+    /// Like [`Self::open`], for writers: a missing directory is created.
+    ///
+    /// # Errors
+    /// `Settings` says what is wrong with them.
+    pub fn create(settings: &DepotSettings) -> Result<Self, DepotError> {
+        open::create_directory(settings)?;
+        Self::open(settings)
+    }
+
+    /// Opens an existing directory, or prepares to ask a bucket.
     ///
     /// # Errors
     /// `Settings` says what is wrong with them.
@@ -151,6 +161,17 @@ impl Depot {
         read.map(Some).map_err(|error| DepotError::damaged(name, 0, error))
     }
 
+    /// Like [`Self::get_json`], but a damaged document counts as missing.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn get_json_if_valid<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, DepotError> {
+        match self.get_json(name).await {
+            Err(DepotError::Damaged { .. }) => Ok(None),
+            result => result,
+        }
+    }
+
     /// # Errors
     /// As [`Self::put`].
     pub async fn put_json<T: Serialize>(&self, name: &str, value: &T) -> Result<(), DepotError> {
@@ -203,7 +224,7 @@ impl Depot {
     /// What is not there is no error.
     ///
     /// # Errors
-    /// See [`DepotError`]; some may be gone.
+    /// The first failure. An object that the store refuses to delete, such as a locked one, does not stop the others.
     pub async fn delete(&self, names: &[String]) -> Result<(), DepotError> {
         let deletes = stream::iter(names).map(|name| async move {
             match self.store.delete(&Path::from(name.as_str())).await {
@@ -214,7 +235,15 @@ impl Depot {
                 },
             }
         });
-        deletes.buffer_unordered(DELETES_MAX).try_collect().await
+        let mut deletes = deletes.buffer_unordered(DELETES_MAX);
+        let mut outcome = Ok(());
+        while let Some(result) = deletes.next().await {
+            if matches!(result, Err(DepotError::Unreachable(_) | DepotError::Credentials(_))) {
+                return result;
+            }
+            outcome = outcome.and(result);
+        }
+        outcome
     }
 
     /// The last `bytes` of an object, or all of it, and its size.

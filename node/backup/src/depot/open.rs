@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AwsCredential};
+use object_store::aws::{AmazonS3Builder, AwsCredential, Checksum};
 use object_store::client::StaticCredentialProvider;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 
-use super::http::{client, Connector};
+use super::checksum::ChecksumNegotiator;
+use super::http::Connector;
 use super::signing::Ring;
 use super::DepotError;
 use crate::settings::{DepotSettings, S3Settings, Secret};
@@ -43,13 +44,26 @@ pub(super) fn open(settings: &DepotSettings) -> Result<Opened, DepotError> {
     })
 }
 
-fn directory(path: &Path) -> Result<Arc<dyn ObjectStore>, DepotError> {
-    let failed = |error: std::io::Error| DepotError::Settings(format!("{}: {error}", path.display()));
-    if !path.exists() {
-        // One level only: where a disk is not mounted, nothing shall grow in its place.
-        use std::os::unix::fs::DirBuilderExt as _;
-        std::fs::DirBuilder::new().mode(0o700).create(path).map_err(failed)?;
+/// Creates the directory that `settings` name, if they name one and it is missing.
+///
+/// # Errors
+/// `Settings`: its parent is missing or not writable.
+pub(super) fn create_directory(settings: &DepotSettings) -> Result<(), DepotError> {
+    use std::os::unix::fs::DirBuilderExt as _;
+    let place = settings.place.trim();
+    let path = Path::new(place.strip_prefix("file://").unwrap_or(place));
+    if !path.is_absolute() {
+        return Ok(());
     }
+    // One level only: nothing may be created below a mount point whose disk is not mounted.
+    match std::fs::DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if !path.exists() => Err(DepotError::Settings(format!("{}: {error}", path.display()))),
+        _ => Ok(()),
+    }
+}
+
+fn directory(path: &Path) -> Result<Arc<dyn ObjectStore>, DepotError> {
+    std::fs::metadata(path).map_err(|error| DepotError::Settings(format!("{}: {error}", path.display())))?;
     if !path.is_dir() {
         return Err(DepotError::Settings(format!("{} is not a directory", path.display())));
     }
@@ -64,7 +78,7 @@ fn bucket(place: &str, settings: &S3Settings) -> Result<Arc<dyn ObjectStore>, St
     }
     let credentials = credentials(settings, &|name| std::env::var(name).ok())?;
     let encrypted = is_encrypted(settings)?;
-    let http = client(settings.ca_file.as_deref(), encrypted)?;
+    let connector = Connector::new(settings.ca_file.as_deref(), encrypted)?;
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         .with_region(settings.region.as_deref().unwrap_or("us-east-1"))
@@ -73,7 +87,9 @@ fn bucket(place: &str, settings: &S3Settings) -> Result<Arc<dyn ObjectStore>, St
         // Given here, the library looks for none by itself, least of all on the network.
         .with_credentials(Arc::new(StaticCredentialProvider::new(credentials)))
         .with_crypto_provider(Arc::new(Ring))
-        .with_http_connector(Connector(http))
+        .with_http_connector(connector)
+        // Objects are deleted one by one, and not every store implements DeleteObjects.
+        .with_disable_bulk_delete(true)
         .with_retry(RetryConfig {
             backoff: BackoffConfig {
                 init_backoff: Duration::from_millis(200),
@@ -86,7 +102,9 @@ fn bucket(place: &str, settings: &S3Settings) -> Result<Arc<dyn ObjectStore>, St
     if let Some(endpoint) = &settings.endpoint {
         builder = builder.with_endpoint(endpoint.trim_end_matches('/'));
     }
-    let store = builder.build().map_err(|error| error.to_string())?;
+    let build = |builder: AmazonS3Builder| builder.build().map_err(|error| error.to_string());
+    let with_checksum = build(builder.clone().with_checksum_algorithm(Checksum::SHA256))?;
+    let store = ChecksumNegotiator::new(build(builder)?, with_checksum);
     Ok(match prefix.trim_matches('/') {
         "" => Arc::new(store),
         prefix => Arc::new(PrefixStore::new(store, prefix)),

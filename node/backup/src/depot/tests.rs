@@ -14,7 +14,11 @@ fn directory(dir: &tempfile::TempDir) -> Depot {
         place: format!("file://{}", dir.path().join("depot").display()),
         ..DepotSettings::default()
     };
-    Depot::open(&settings).unwrap()
+    assert!(
+        Depot::open(&settings).is_err() && !dir.path().join("depot").exists(),
+        "a reader creates nothing"
+    );
+    Depot::create(&settings).unwrap()
 }
 
 fn bucket(port: u16) -> Depot {
@@ -144,4 +148,39 @@ async fn a_store_that_is_not_there_is_unreachable() {
     let error = bucket(port).get("name").await.unwrap_err();
     assert!(matches!(&error, DepotError::Unreachable(_)), "{error:?}");
     assert!(error.to_string().contains("refused"), "{error}");
+}
+
+#[tokio::test]
+async fn uploads_carry_a_checksum_once_the_bucket_requires_one() {
+    let message = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock";
+    let (port, asked) = store(
+        "400 Bad Request",
+        &format!("<Error><Message>{message}</Message></Error>"),
+    )
+    .await;
+    let depot = bucket(port);
+    for _ in 0..2 {
+        depot
+            .put("name", vec![Bytes::from_static(b"content")])
+            .await
+            .unwrap_err();
+    }
+    let asked = asked.lock().unwrap();
+    let with_checksum: Vec<bool> = asked
+        .iter()
+        .map(|head| head.contains("x-amz-checksum-sha256:"))
+        .collect();
+    assert_eq!(with_checksum, [false, true, true]);
+}
+
+#[tokio::test]
+async fn deleting_needs_no_bulk_delete() {
+    let (port, asked) = store("204 No Content", "").await;
+    bucket(port).delete(&["name".to_owned()]).await.unwrap();
+    let asked = asked.lock().unwrap();
+    assert!(
+        asked[0].starts_with("DELETE /fleet/backups/name HTTP/1.1"),
+        "{}",
+        asked[0]
+    );
 }

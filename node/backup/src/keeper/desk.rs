@@ -11,12 +11,15 @@ use node_base::observe::metrics::names;
 use tokio::sync::Notify;
 
 use super::groups::Groups;
+use super::inventory::Inventory;
 use super::object::Sealed;
+use super::problems::{self, BackupProblem, ProblemKind};
 use super::progress::Progress;
 use super::spool::{Lost, Spool};
 use crate::depot::{Depot, DepotError};
 use crate::erasure::Erasure;
 use crate::layout::{History, LogName};
+use crate::lineage::Lineage;
 use crate::reached::{Reached, Standing};
 use crate::settings::KeeperSettings;
 
@@ -28,6 +31,8 @@ pub struct Desk {
     pub depot: Depot,
     pub settings: KeeperSettings,
     pub wake_sender: Notify,
+    /// For a backup that has no manifest yet.
+    pub initial_lineage: Lineage,
     inner: Mutex<Inner>,
 }
 
@@ -43,6 +48,10 @@ pub struct Inner {
     /// What the depot says of all nodes.
     pub known: Vec<Reached>,
     pub looked: Option<Timestamp>,
+    pub first_looked: Option<Timestamp>,
+    pub inventory: Inventory,
+    /// The next inventory check is due at once.
+    pub check_requested: bool,
     pub wanted: Option<Timestamp>,
     trouble: Option<Trouble>,
     objects: u64,
@@ -74,6 +83,7 @@ pub struct State {
     /// When the depot last answered.
     pub looked: Option<Timestamp>,
     pub trouble: Option<Trouble>,
+    pub problems: Vec<BackupProblem>,
     /// Objects and bytes that this run of the node has written.
     pub objects: u64,
     pub bytes: u64,
@@ -84,7 +94,12 @@ pub struct State {
 impl Desk {
     pub fn new(groups: Arc<dyn Groups>, depot: Depot, settings: KeeperSettings) -> io::Result<Self> {
         let spool = Spool::open(&settings.spool_dir, settings.spool_bytes_max)?;
+        counter!(names::BACKUP_REPAIRS).increment(0);
         Ok(Self {
+            initial_lineage: Lineage {
+                started: groups.now(),
+                ancestors: settings.ancestors.clone(),
+            },
             groups,
             depot,
             settings,
@@ -97,6 +112,9 @@ impl Desk {
                 notes: BTreeMap::new(),
                 known: Vec::new(),
                 looked: None,
+                first_looked: None,
+                inventory: Inventory::default(),
+                check_requested: false,
                 wanted: None,
                 trouble: None,
                 objects: 0,
@@ -120,9 +138,10 @@ impl Desk {
         State {
             place: self.depot.place().to_owned(),
             history,
-            restorable: crate::reached::restorable(&inner.known),
+            restorable: inner.inventory.restorable(&inner.known),
             looked: inner.looked,
             trouble: inner.trouble.clone(),
+            problems: problems::find(self, &inner),
             objects: inner.objects,
             bytes: inner.bytes,
             spool_bytes: inner.spool.bytes(),
@@ -133,10 +152,12 @@ impl Desk {
     pub fn tell_age(&self) {
         let inner = self.lock();
         gauge!(names::BACKUP_SPOOL_BYTES).set(inner.spool.bytes() as f64);
-        if inner.looked.is_none() && inner.trouble.is_none() {
-            return;
+        let problems = problems::find(self, &inner);
+        for kind in ProblemKind::ALL {
+            let count = problems.iter().filter(|problem| problem.kind == kind).count();
+            gauge!(names::BACKUP_PROBLEMS, "kind" => kind.as_str()).set(count as f64);
         }
-        let restorable = crate::reached::restorable(&inner.known);
+        let restorable = inner.inventory.restorable(&inner.known);
         let age = restorable.map_or(f64::INFINITY, |at| {
             self.groups.now().0.saturating_sub(at.0) as f64 / 1000.0
         });

@@ -15,6 +15,7 @@ use super::object::OpenLog;
 use super::progress::Progress;
 use crate::format::log::Claim;
 use crate::layout::{History, LogName};
+use crate::library::{survey, Scope, Survey};
 use crate::reached::{self, Reached};
 
 /// Between two looks at the log; it may be purged where nobody reads it.
@@ -118,7 +119,8 @@ impl<'a> Gatherer<'a> {
 
     /// Finds out which groups this node leads, and where to go on with new ones.
     async fn follow(&mut self) {
-        let (groups, now) = (&self.desk.groups, self.desk.groups.now());
+        let desk = self.desk;
+        let (groups, now) = (&desk.groups, desk.groups.now());
         let Some(history) = groups.history() else { return };
         if !self.remembers {
             self.remember(&history).await;
@@ -127,6 +129,11 @@ impl<'a> Gatherer<'a> {
             return;
         }
         let led = groups.led();
+        let known: Vec<ShardId> = self.desk.lock().shards.keys().copied().collect();
+        for shard in known.into_iter().filter(|shard| !led.contains(shard)) {
+            // The next leader may lack these entries. A replica that was removed has none to read.
+            while !self.open.is_full() && self.gather_piece(shard).unwrap_or(false) {}
+        }
         let new: BTreeSet<ShardId> = {
             let mut inner = self.desk.lock();
             inner.leave(&led, now);
@@ -147,6 +154,13 @@ impl<'a> Gatherer<'a> {
             shards: self.desk.lock().left.values().copied().collect(),
             ..Reached::default()
         });
+        // Without a progress file, the objects show where the backed up log ends.
+        let mut stored = Survey::default();
+        if new.iter().any(|shard| reached::newest(&known, *shard).is_none()) {
+            if let Ok(Ok(found)) = timeout(READ_DEADLINE, survey(&desk.depot, &history, Scope::Moment(None))).await {
+                stored = found;
+            }
+        }
         for shard in new {
             let Ok(Some(position)) = timeout(REACHED_DEADLINE, groups.reached(shard)).await else {
                 continue;
@@ -157,7 +171,14 @@ impl<'a> Gatherer<'a> {
                 let reached = standing.position;
                 reached.index <= position.index && reached.term <= position.term
             });
-            let progress = standing.map_or_else(|| Progress::begin(position), |standing| Progress::go_on(&standing));
+            let base = stored.bases.get(&shard).and_then(|bases| bases.last());
+            let end = base.map(|base| Position {
+                index: stored.last_index(base),
+                ..base.name.position
+            });
+            let start = end.filter(|end| end.index < position.index && end.term <= position.term);
+            let begin = || Progress::begin(start.unwrap_or(position));
+            let progress = standing.map_or_else(begin, |standing| Progress::go_on(&standing));
             let mut inner = self.desk.lock();
             inner.left.remove(&shard);
             inner.shards.insert(shard, progress);

@@ -33,6 +33,10 @@ pub trait Groups: Send + Sync + 'static {
     fn base(&self, shard: ShardId) -> io::Result<Box<dyn Moment>>;
     /// Whether the disk has room for what cannot be sent.
     fn has_room(&self) -> bool;
+    /// The check value of the root key that wraps new keys, if there is one and it is known.
+    fn root_key(&self) -> Option<String> {
+        None
+    }
 }
 
 /// The rows of a shard as they were at one moment; as [`Base`].
@@ -123,5 +127,10 @@ impl Groups for Live {
 
     fn has_room(&self) -> bool {
         self.cluster.refuses_telemetry() != Some("disk_nearly_full")
+    }
+
+    fn root_key(&self) -> Option<String> {
+        let root = *self.cluster.root().borrow();
+        root.map(|root| root.to_string())
     }
 }

@@ -1,35 +1,23 @@
 //! Looks at what the depot holds of all nodes: how old the backup is, and whether somebody wants new bases.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use super::desk::Desk;
-use super::progress::Progress;
 use crate::depot::DepotError;
-use crate::layout::{BaseName, History};
-use crate::reached::{self, BaseNote};
-use crate::wanted;
+use crate::layout::History;
+use crate::{reached, wanted};
 
-/// Looks between two searches for bases that somebody deleted.
-const SEARCH_EVERY: u64 = 30;
 /// Parts of an interval after which nodes have probably written, in percent.
 const LOOKS: [u64; 2] = [15, 40];
 const DEADLINE: Duration = Duration::from_secs(10);
 
 pub async fn run(desk: &Desk) {
-    for looks in 1.. {
+    loop {
         sleep(to_next(desk)).await;
         let Some(history) = desk.history() else { continue };
-        let look = async {
-            look(desk, &history).await?;
-            match looks % SEARCH_EVERY {
-                0 => miss_bases(desk, &history).await,
-                _ => Ok(()),
-            }
-        };
-        match timeout(DEADLINE, look).await {
+        match timeout(DEADLINE, look(desk, &history)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => desk.failed(&error),
             Err(_) => desk.failed(&DepotError::Unreachable("it takes too long to answer".into())),
@@ -37,7 +25,7 @@ pub async fn run(desk: &Desk) {
     }
 }
 
-fn to_next(desk: &Desk) -> Duration {
+pub fn to_next(desk: &Desk) -> Duration {
     let interval = u64::try_from(desk.settings.interval.as_millis())
         .unwrap_or(u64::MAX)
         .max(1);
@@ -54,30 +42,7 @@ async fn look(desk: &Desk, history: &History) -> Result<(), DepotError> {
     let mut inner = desk.lock();
     inner.known = known;
     inner.looked = Some(desk.groups.now());
+    inner.first_looked = inner.first_looked.or(inner.looked);
     inner.wanted = wanted;
-    Ok(())
-}
-
-/// A bucket that deletes by age, or a person, may have taken what everything behind it needs.
-async fn miss_bases(desk: &Desk, history: &History) -> Result<(), DepotError> {
-    let progress = desk.lock().shards.clone();
-    let expected = progress
-        .iter()
-        .filter_map(|(shard, progress)| Some((*shard, progress.base()?)));
-    let expected: Vec<_> = expected.collect();
-    let found = desk.depot.list(&history.bases()).await?;
-    let found: BTreeSet<BaseName> = found
-        .iter()
-        .filter_map(|listed| BaseName::parse(&listed.name))
-        .collect();
-    for (shard, BaseNote { position, at, .. }) in expected {
-        if found.contains(&BaseName { shard, position, at }) {
-            continue;
-        }
-        tracing::warn!(%shard, place = desk.depot.place(), "the depot has lost a base; a new one follows");
-        if let Some(progress) = desk.lock().shards.get_mut(&shard) {
-            *progress = Progress::begin(progress.position);
-        }
-    }
     Ok(())
 }

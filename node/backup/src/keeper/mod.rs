@@ -1,15 +1,19 @@
 //! Writes a node's part of the backup: the log of the groups it leads, and their bases.
 //!
 //! One polite thread does everything: it [gathers](gather) new entries, [sends](send) them, writes [bases](bases), and
-//! [looks](look) at what the depot holds of all nodes. What it knows is in [`desk`]. Nothing waits for it.
+//! [looks](look) at the progress of all nodes, which [`inventory`] and [`scrubber`] check against the store.
+//! What it knows is in [`desk`]. Nothing waits for it.
 
 mod bases;
 mod desk;
 mod gather;
 mod groups;
+mod inventory;
 mod look;
 mod object;
+mod problems;
 mod progress;
+mod scrubber;
 mod send;
 mod spool;
 #[cfg(test)]
@@ -26,6 +30,7 @@ use tokio::sync::watch;
 
 pub use desk::{State, Trouble};
 pub use groups::{Groups, Live, Moment};
+pub use problems::{BackupProblem, ProblemKind};
 
 use crate::depot::Depot;
 use crate::erasure::Erasure;
@@ -76,7 +81,15 @@ impl Keeper {
     /// # Errors
     /// It is not remembered.
     pub fn erase(&self, device: DeviceKey, at: Timestamp) -> io::Result<()> {
-        self.desk.erase(&Erasure { device, at })
+        self.desk.erase(&self.erasure(device, at))
+    }
+
+    /// The record of an erasure in this cluster.
+    pub fn erasure(&self, device: DeviceKey, at: Timestamp) -> Erasure {
+        let inner = self.desk.lock();
+        let recorded = inner.inventory.manifest.as_ref().map(|manifest| &manifest.lineage);
+        let lineage = recorded.unwrap_or(&self.desk.initial_lineage).clone();
+        Erasure { device, at, lineage }
     }
 
     /// Writes what is new, and ends. Blocks for some seconds at most.
@@ -104,6 +117,8 @@ async fn run(desk: &Desk, mut stopped: watch::Receiver<bool>) {
                 send::run(desk),
                 bases::run(desk),
                 look::run(desk),
+                inventory::run(desk),
+                scrubber::run(desk),
                 crate::retention::run(desk.groups.as_ref(), &desk.depot, &desk.settings),
             );
         };

@@ -13,6 +13,8 @@ use crate::layout::LogName;
 
 /// Bytes after which the next object begins.
 pub const BYTES_MAX: u64 = 8 << 20;
+/// The next object also begins once all versions of this one add up to so many bytes. A versioned bucket keeps them all.
+const VERSIONS_BYTES_MAX: u64 = 4 << 20;
 /// An object that costs little to write again may grow for longer.
 const SMALL_BYTES: u64 = 256 << 10;
 const OPEN_MS: u64 = 5 * 60 * 1000;
@@ -26,6 +28,8 @@ pub struct OpenLog {
     claims: BTreeMap<ShardId, Claim>,
     /// Frames that were there when it was last sealed.
     sealed: usize,
+    /// Bytes of all its versions.
+    versions_bytes: u64,
 }
 
 /// An object as it stands, ready to be sent.
@@ -54,6 +58,7 @@ impl OpenLog {
             spans: Vec::new(),
             claims: BTreeMap::new(),
             sealed: 0,
+            versions_bytes: 0,
         }
     }
 
@@ -106,7 +111,8 @@ impl OpenLog {
         // A clock that was set back would keep it open for ever.
         let from_the_future = self.name.begun.0 > now.0.saturating_add(OPEN_MS);
         let is_small = self.bytes < SMALL_BYTES;
-        self.is_full() || age >= SMALL_OPEN_MS || !is_small && age >= OPEN_MS || from_the_future
+        let is_costly = self.versions_bytes >= VERSIONS_BYTES_MAX;
+        self.is_full() || is_costly || age >= SMALL_OPEN_MS || !is_small && age >= OPEN_MS || from_the_future
     }
 
     /// # Errors
@@ -123,6 +129,7 @@ impl OpenLog {
         let mut parts = self.frames.clone();
         parts.extend(seal_contents(&contents)?);
         self.sealed = self.frames.len();
+        self.versions_bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
         Ok(Sealed {
             name: self.name,
             parts,

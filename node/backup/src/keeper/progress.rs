@@ -34,6 +34,8 @@ pub struct Progress {
     log_bytes: u64,
     /// Not before then, by the machine's own count.
     retry_at_ms: u64,
+    /// The log behind the base has too many objects.
+    base_requested: bool,
 }
 
 /// Why a base is made; the more urgent ones first.
@@ -69,6 +71,7 @@ impl Progress {
             base: standing.base,
             log_bytes: standing.log_bytes,
             retry_at_ms: 0,
+            base_requested: false,
         }
     }
 
@@ -109,6 +112,7 @@ impl Progress {
     /// A base lies in the depot. `log_bytes`: those that were there when it was begun.
     pub fn based(&mut self, base: BaseNote, log_bytes: u64) {
         self.base = Some(base);
+        self.base_requested = false;
         self.log_bytes = self.log_bytes.saturating_sub(log_bytes);
         if self.whole.is_none() && base.position.index + 1 >= self.lost_before {
             self.whole = Some(base.at);
@@ -123,8 +127,19 @@ impl Progress {
         self.log_bytes
     }
 
-    pub fn base(&self) -> Option<BaseNote> {
-        self.base
+    /// The newest full backup, unless the log after it is known to have a gap.
+    pub fn complete_base(&self) -> Option<BaseNote> {
+        self.whole.and(self.base)
+    }
+
+    /// The store has lost the full backup or a part of the log after it.
+    pub fn invalidate(&mut self) {
+        self.lost_before = self.position.index + 1;
+        self.whole = None;
+    }
+
+    pub fn request_base(&mut self) {
+        self.base_requested = true;
     }
 
     pub fn standing(&self, shard: ShardId, now: Timestamp) -> Standing {
@@ -148,7 +163,7 @@ impl Progress {
             Some(Due::Incomplete)
         } else if wanted.is_some_and(|wanted| base.at < wanted) {
             Some(Due::Wanted)
-        } else if self.log_bytes > log_bytes_max {
+        } else if self.log_bytes > log_bytes_max || self.base_requested {
             Some(Due::LongLog)
         } else {
             (now.0.saturating_sub(base.at.0) > keep_ms / BASES_KEPT).then_some(Due::Old)

@@ -9,7 +9,7 @@ use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::time::Timestamp;
 use cluster::backup::Row;
 
-use super::Keeper;
+use super::{Keeper, ProblemKind};
 use crate::depot::{Depot, DepotError};
 use crate::erasure::erasures;
 use crate::format::base::BaseReader;
@@ -100,6 +100,42 @@ async fn assert_restored(plant: &Plant, depot: &Depot) {
     }
 }
 
+/// Waits until the node reports a restore point after `since`.
+async fn reported_after(keeper: &Keeper, since: Timestamp) -> Timestamp {
+    eventually("a restore point", async || {
+        let state = keeper.state();
+        state.restorable.filter(|at| *at > since).ok_or(format!("{state:?}"))
+    })
+    .await
+}
+
+async fn problem_reported(keeper: &Keeper, kind: ProblemKind) -> String {
+    eventually("the problem", async || {
+        let state = keeper.state();
+        let found = state.problems.iter().find(|problem| problem.kind == kind);
+        found.map(|problem| problem.message.clone()).ok_or(format!("{state:?}"))
+    })
+    .await
+}
+
+/// Returns the log object of a node's first run, which has entries after the first full backups and is closed.
+async fn closed_log(plant: &Arc<Plant>, depot: &Depot, dir: &Path) -> String {
+    let first = keeper(plant, (1, 1), depot.clone(), settings(dir));
+    backed_up(plant, depot).await;
+    write_all(plant, "in the first log object");
+    backed_up(plant, depot).await;
+    first.stop();
+    let found = survey(depot, &history(), Scope::All).await.unwrap();
+    found.logs.into_iter().find(|log| !log.runs.is_empty()).unwrap().object
+}
+
+async fn flip_bit(depot: &Depot, object: &str) {
+    let mut bytes = depot.get(object).await.unwrap().unwrap().to_vec();
+    // In the first frame, which only a full read verifies.
+    bytes[30] ^= 1;
+    depot.put(object, vec![bytes.into()]).await.unwrap();
+}
+
 fn write_all(plant: &Plant, payload: &str) {
     for shard in plant.shards() {
         plant.write(shard, payload.as_bytes());
@@ -127,8 +163,9 @@ async fn what_was_acknowledged_can_be_restored_soon() {
         let found = restore(&store.depot(), Some(moment)).await;
         assert!(found[&ShardId(1)].len() >= entries, "{moment:?}");
     }
+    reported_after(&keeper, Timestamp(0)).await;
     let state = keeper.state();
-    assert!(state.restorable.is_some() && state.trouble.is_none(), "{state:?}");
+    assert!(state.trouble.is_none() && state.problems.is_empty(), "{state:?}");
 }
 
 #[tokio::test]
@@ -376,14 +413,168 @@ async fn an_erasure_outlives_the_depots_absence() {
     store.go_away(false);
     let _second = keeper(&plant, (1, 2), store.depot(), settings(dir.path()));
     eventually("the erasure", async || {
-        let found = erasures(&store.depot(), "plant")
+        let found = erasures(&store.depot(), &history())
             .await
             .map_err(|error| error.to_string())?;
-        if found == [(device.clone(), Timestamp(7))] {
+        if found.devices == [(device.clone(), Timestamp(7))] {
             Ok(())
         } else {
             Err(format!("{found:?}"))
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_lost_or_damaged_object_is_repaired_by_a_new_full_backup() {
+    for fault in [
+        "log deleted",
+        "log emptied",
+        "log damaged",
+        "base deleted",
+        "base damaged",
+    ] {
+        let (plant, store, dir) = begin();
+        let depot = store.depot();
+        let log = closed_log(&plant, &depot, dir.path()).await;
+        let keeper = keeper(&plant, (1, 2), depot.clone(), settings(dir.path()));
+        let base = backed_up(&plant, &depot).await.bases[&ShardId(1)][0].object.clone();
+        let (object, damaged_at) = (if fault.starts_with("log") { log } else { base }, plant.now());
+        match fault.split_once(' ').unwrap().1 {
+            "deleted" => depot.delete(&[object]).await.unwrap(),
+            "emptied" => depot.put(&object, Vec::new()).await.unwrap(),
+            _ => flip_bit(&depot, &object).await,
+        }
+        eventually(fault, async || {
+            let found = verify(&depot, &history(), &mut |_| {}).await.unwrap();
+            let repaired = found.windows.last().filter(|window| window.from >= damaged_at);
+            repaired.copied().ok_or(format!("{found:?}"))
+        })
+        .await;
+        reported_after(&keeper, plant.now()).await;
+        assert_restored(&plant, &depot).await;
+    }
+}
+
+#[tokio::test]
+async fn a_gap_is_reported_and_nothing_after_it_counts_as_restorable() {
+    let (plant, store, dir) = begin();
+    let depot = store.depot();
+    let log = closed_log(&plant, &depot, dir.path()).await;
+    depot.delete(&[log]).await.unwrap();
+    let found = verify(&depot, &history(), &mut |_| {}).await.unwrap();
+    assert_eq!(
+        found.holes.len(),
+        plant.shards().len(),
+        "the newest log object is missing: {found:?}"
+    );
+    assert!(
+        found.windows.last().map(|window| window.to) < found.reported,
+        "{found:?}"
+    );
+
+    // This node leads nothing, so it cannot repair the gap.
+    let observer = keeper(&plant, (2, 1), depot.clone(), settings(dir.path()));
+    problem_reported(&observer, ProblemKind::Gap).await;
+    assert!(observer.state().restorable < found.reported);
+}
+
+#[tokio::test]
+async fn nodes_that_write_to_different_stores_report_it() {
+    let (plant, store, dir) = begin();
+    plant.lock().leaders.insert(ShardId(1), 2);
+    let keeper = keeper(&plant, (1, 1), store.depot(), settings(dir.path()));
+    eventually("the first read", async || keeper.state().looked.ok_or_else(String::new)).await;
+    plant.ahead_ms.store(60_000, std::sync::atomic::Ordering::Relaxed);
+    eventually("only the other node's shard is named", async || {
+        let message = problem_reported(&keeper, ProblemKind::Stalled).await;
+        message.contains("of shard 1 to").then_some(()).ok_or(message)
+    })
+    .await;
+    assert_eq!(keeper.state().restorable, None);
+}
+
+#[tokio::test]
+async fn damaged_metadata_stops_neither_restore_nor_backup() {
+    let (plant, store, dir) = begin();
+    let (depot, name) = (store.depot(), history());
+    closed_log(&plant, &depot, dir.path()).await;
+    let reports = [name.damage_report(), name.retention_report()];
+    for object in [name.reached(1), name.manifest(), name.wanted()].iter().chain(&reports) {
+        depot.put(object, Vec::new()).await.unwrap();
+    }
+    assert_restored(&plant, &depot).await;
+    assert_eq!(verify(&depot, &name, &mut |_| {}).await.unwrap().damaged.len(), 2);
+
+    write_all(&plant, "while the node is down");
+    let keeper = keeper(&plant, (1, 2), depot.clone(), settings(dir.path()));
+    reported_after(&keeper, plant.now()).await;
+    write_all(&plant, "after the restart");
+    assert_eq!(backed_up(&plant, &depot).await.holes(), []);
+    assert_restored(&plant, &depot).await;
+}
+
+#[tokio::test]
+async fn verify_offers_only_moments_that_intact_objects_support() {
+    let (plant, store, dir) = begin();
+    let depot = store.depot();
+    closed_log(&plant, &depot, dir.path()).await;
+    let found = survey(&depot, &history(), Scope::All).await.unwrap();
+    flip_bit(&depot, &found.bases[&ShardId(0)][0].object).await;
+    let found = verify(&depot, &history(), &mut |_| {}).await.unwrap();
+    assert_eq!((found.windows, found.without_base), (vec![], vec!["0".to_owned()]));
+}
+
+#[tokio::test]
+async fn a_refused_delete_is_reported_and_stops_no_other() {
+    let (plant, store, dir) = begin();
+    let depot = store.depot();
+    let keeper = keeper(&plant, (1, 1), depot.clone(), settings(dir.path()));
+    let base = backed_up(&plant, &depot).await.bases[&ShardId(0)][0].name;
+    let old = [1, 2, 3].map(|at| {
+        history().base(&crate::layout::BaseName {
+            at: Timestamp(at),
+            ..base
+        })
+    });
+    for object in &old {
+        depot.put(object, vec!["old".into()]).await.unwrap();
+    }
+    *store.locked.lock().unwrap() = Some(old[0].clone());
+    let hour = Duration::from_secs(3600);
+    crate::retention::run_once(&depot, &history(), hour, plant.now()).await;
+    assert!(problem_reported(&keeper, ProblemKind::Retention)
+        .await
+        .contains("Object Lock"));
+    assert_eq!(depot.get(&old[1]).await, Ok(None));
+
+    *store.locked.lock().unwrap() = None;
+    crate::retention::run_once(&depot, &history(), hour, plant.now()).await;
+    assert_eq!(crate::retention::last_error(&depot, &history()).await, Ok(None));
+}
+
+#[test]
+fn a_log_object_is_not_rewritten_without_bound() {
+    let name = crate::layout::LogName {
+        begun: Timestamp(0),
+        node: 1,
+        boot: 1,
+        number: 0,
+    };
+    let (mut log, mut uploaded) = (super::object::OpenLog::new(name), 0);
+    for index in 1.. {
+        let noise = (0..6_000_u64).flat_map(|at| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()).to_le_bytes());
+        let entry = cluster::backup::Logged {
+            index,
+            term: 1,
+            payload: Some(noise.collect()),
+        };
+        log.take(ShardId(0), &[entry]).unwrap();
+        let sealed = log.seal((1, 1), Timestamp(index)).unwrap();
+        uploaded += sealed.bytes();
+        if sealed.is_last {
+            break;
+        }
+    }
+    assert!(uploaded < 5 << 20, "{uploaded}");
 }

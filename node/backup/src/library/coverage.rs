@@ -47,7 +47,7 @@ pub enum Unrestorable {
 
 fn told(windows: &[Window]) -> String {
     match windows {
-        [] => "no moment can yet, because a shard has no complete backup".to_owned(),
+        [] => "no moment can, because the backup of a shard is incomplete or damaged".to_owned(),
         windows => {
             let text = |at| node_base::stamp::text(at);
             let windows = windows.iter().map(|w| format!("{} to {}", text(w.from), text(w.to)));
@@ -102,13 +102,36 @@ impl Survey {
         (reach.last >= until).then(|| (plan(), next.clone()))
     }
 
-    /// The log that is missing behind bases.
+    /// The log that is missing behind bases: between objects, or after the last one according to the progress files.
     pub fn holes(&self) -> Vec<Hole> {
         let bases = self.bases.values().flatten();
-        let mut holes: Vec<Hole> = bases.filter_map(|base| self.reach(base).hole).collect();
+        let mut holes: Vec<Hole> = bases.filter_map(|base| self.hole_after(base)).collect();
         holes.sort_by_key(|hole| (hole.shard, hole.first));
         holes.dedup();
         holes
+    }
+
+    /// The last entry that can be restored from this base.
+    pub fn last_index(&self, base: &BaseFile) -> u64 {
+        self.reach(base).last
+    }
+
+    /// Whether the store lacks entries of the shard that the progress files report as backed up.
+    pub fn has_gap(&self, shard: ShardId) -> bool {
+        let standing = reached::newest(&self.reached, shard).filter(|standing| standing.base.is_some());
+        let mut bases = self.bases.get(&shard).into_iter().flatten().rev();
+        standing.is_some_and(|standing| !bases.any(|base| self.last_index(base) >= standing.position.index))
+    }
+
+    fn hole_after(&self, base: &BaseFile) -> Option<Hole> {
+        let (shard, reach) = (base.name.shard, self.reach(base));
+        reach.hole.or_else(|| {
+            let reported = reached::newest(&self.reached, shard)?.position.index;
+            let later = self.bases.get(&shard)?.iter().map(|next| next.name.position.index);
+            let last = later.filter(|index| *index > reach.last).fold(reported, u64::min);
+            let first = reach.last + 1;
+            (first <= last).then_some(Hole { shard, first, last })
+        })
     }
 
     fn windows_of(&self, shard: ShardId) -> Vec<Window> {
@@ -150,13 +173,16 @@ impl Survey {
             })
         });
         let BaseFile { name, .. } = base;
-        of_logs.chain(of_nodes).filter(move |claim| {
-            let position = claim.position;
-            claim.shard == name.shard
-                && claim.at >= name.at
-                && position.term >= name.position.term
-                && (name.position.index..=reach.last).contains(&position.index)
-        })
+        of_logs
+            .chain(of_nodes)
+            .chain(self.assumed.iter().copied())
+            .filter(move |claim| {
+                let position = claim.position;
+                claim.shard == name.shard
+                    && claim.at >= name.at
+                    && position.term >= name.position.term
+                    && (name.position.index..=reach.last).contains(&position.index)
+            })
     }
 
     fn reach(&self, base: &BaseFile) -> Reach<'_> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -23,7 +23,8 @@ const COPIES_MAX: usize = 5;
 #[derive(Clone)]
 pub struct Cache {
     depot: Depot,
-    dir: PathBuf,
+    /// `None`: nothing is copied.
+    dir: Option<PathBuf>,
     copies: Arc<Mutex<BTreeMap<String, Copied>>>,
 }
 
@@ -31,39 +32,49 @@ type Copied = Arc<OnceCell<(PathBuf, Arc<Contents>)>>;
 
 impl Cache {
     pub fn new(depot: Depot, dir: PathBuf) -> Self {
+        // `Depot::open` reads the copies, and needs an absolute path.
+        let dir = (!depot.is_directory()).then(|| std::path::absolute(&dir).unwrap_or(dir));
+        Self {
+            dir,
+            ..Self::direct(depot)
+        }
+    }
+
+    /// Reads from the store itself, which is cheaper for a single shard with little log.
+    pub fn direct(depot: Depot) -> Self {
         Self {
             depot,
-            dir,
+            dir: None,
             copies: Arc::default(),
         }
     }
 
     async fn contents(&self, object: &str) -> Result<Arc<Contents>, DepotError> {
-        if self.depot.is_directory() {
+        let Some(dir) = &self.dir else {
             return Ok(Arc::new(log::contents(&self.depot, object).await?));
-        }
-        Ok(self.copied(object).await?.1)
+        };
+        Ok(self.copied(dir, object).await?.1)
     }
 
     async fn ranges(&self, object: &str, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DepotError> {
-        if self.depot.is_directory() {
+        let Some(dir) = &self.dir else {
             return self.depot.ranges(object, ranges).await;
-        }
-        let (path, _) = self.copied(object).await?;
+        };
+        let (path, _) = self.copied(dir, object).await?;
         read_ranges(&path, ranges).await.map_err(of_disk)
     }
 
-    async fn copied(&self, object: &str) -> Result<(PathBuf, Arc<Contents>), DepotError> {
+    async fn copied(&self, dir: &Path, object: &str) -> Result<(PathBuf, Arc<Contents>), DepotError> {
         let cell = {
             let mut copies = self.copies.lock().expect("no holder of this lock panics");
             copies.entry(object.to_owned()).or_default().clone()
         };
-        let found = cell.get_or_try_init(|| self.copy(object)).await?;
+        let found = cell.get_or_try_init(|| self.copy(dir, object)).await?;
         Ok(found.clone())
     }
 
-    async fn copy(&self, object: &str) -> Result<(PathBuf, Arc<Contents>), DepotError> {
-        let path = self.dir.join(object.rsplit('/').next().unwrap_or(object));
+    async fn copy(&self, dir: &Path, object: &str) -> Result<(PathBuf, Arc<Contents>), DepotError> {
+        let path = dir.join(object.rsplit('/').next().unwrap_or(object));
         for attempt in 1.. {
             match self.copy_once(object, &path).await {
                 Err(DepotError::Changed(_)) if attempt < COPIES_MAX => {}
@@ -74,7 +85,7 @@ impl Cache {
             }
         }
         let copy = Depot::open(&crate::DepotSettings {
-            place: self.dir.display().to_string(),
+            place: dir.display().to_string(),
             ..Default::default()
         })?;
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());

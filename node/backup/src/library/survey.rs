@@ -4,11 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actors::id::ShardId;
 use actors::time::Timestamp;
+use cluster::backup::Position;
 use futures::{stream, StreamExt as _};
 
+use super::DamageReport;
 use crate::depot::{Depot, DepotError, Listed};
+use crate::format::end_of;
 use crate::format::log::{self, Claim, Contents};
 use crate::layout::{BaseName, History, LogName};
+use crate::manifest::Manifest;
 use crate::reached::{self, Reached};
 
 /// Longest time that a log object is written to, with some more for clocks that differ.
@@ -17,6 +21,8 @@ pub const LOG_OPEN_MAX_MS: u64 = 2 * 3600 * 1000;
 const READS_MAX: usize = 16;
 /// Log objects between two looks at whether they are enough.
 const CHUNK: usize = 64;
+/// A progress file that is older than the rest of the backup by more than this is from a node that had stopped.
+const PROGRESS_CURRENT_MS: u64 = 60_000;
 
 /// How much of a history is looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +37,8 @@ pub struct BaseFile {
     pub object: String,
     pub name: BaseName,
     pub bytes: u64,
+    /// By the store's clock.
+    pub modified: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +46,8 @@ pub struct LogFile {
     pub object: String,
     pub name: LogName,
     pub bytes: u64,
+    /// By the store's clock.
+    pub modified: Timestamp,
     /// When it was last written.
     pub written: Timestamp,
     /// Consecutive entries: shard, first and last.
@@ -55,36 +65,49 @@ pub struct Survey {
     /// By time.
     pub logs: Vec<LogFile>,
     pub reached: Vec<Reached>,
-    /// Log objects whose end cannot be read: nothing in them is counted on.
+    /// Objects that are known to be damaged or missing. They are not in the lists above.
     pub damaged: Vec<DepotError>,
+    /// For shards whose progress file is lost: the assumption that their log is complete.
+    pub assumed: Vec<Claim>,
 }
+
+/// The log objects of an earlier survey, by name. An unchanged object is not read again.
+pub(crate) type LogCache = BTreeMap<String, LogFile>;
 
 /// Looks at a history.
 ///
 /// # Errors
 /// The depot did not answer. Damage is none.
 pub async fn survey(depot: &Depot, history: &History, scope: Scope) -> Result<Survey, DepotError> {
+    survey_cached(depot, history, scope, &LogCache::new()).await
+}
+
+pub(crate) async fn survey_cached(
+    depot: &Depot,
+    history: &History,
+    scope: Scope,
+    cache: &LogCache,
+) -> Result<Survey, DepotError> {
+    let mut survey = Survey::default();
     // Before the objects, so that what these documents tell of is there.
-    let mut survey = Survey {
-        reached: reached::read_all(depot, history).await?,
-        ..Survey::default()
-    };
-    survey.shard_count = survey
-        .reached
-        .iter()
-        .map(|reached| reached.shard_count)
-        .max()
-        .unwrap_or(0);
-    for listed in depot.list(&history.bases()).await? {
-        if let Some(name) = BaseName::parse(&listed.name) {
-            let (object, bytes) = (listed.name, listed.bytes);
-            let of_shard = survey.bases.entry(name.shard).or_default();
-            of_shard.push(BaseFile { object, name, bytes });
+    for listed in depot.list(&history.reached_all()).await? {
+        match depot.get_json(&listed.name).await {
+            Ok(reached) => survey.reached.extend(reached),
+            Err(error @ DepotError::Damaged { .. }) => survey.damaged.push(error),
+            Err(error) => return Err(error),
         }
     }
-    for bases in survey.bases.values_mut() {
-        bases.sort_by_key(|base| (base.name.at, base.name.position));
+    let report = DamageReport::read(depot, history).await?;
+    survey.list_bases(history, depot.list(&history.bases()).await?, &report);
+    if scope == Scope::All {
+        survey.check_base_ends(depot).await?;
     }
+    let shard_count = survey.reached.iter().map(|reached| reached.shard_count).max();
+    let shard_count = match shard_count {
+        Some(count) => Some(count),
+        None => Manifest::read(depot, history).await?.map(|manifest| manifest.shards),
+    };
+    survey.shard_count = shard_count.unwrap_or(0);
     let after = match scope {
         Scope::All => None,
         Scope::Moment(to) => survey
@@ -99,29 +122,115 @@ pub async fn survey(depot: &Depot, history: &History, scope: Scope) -> Result<Su
             .and_then(|first| LogName::parse(&first.name))
             .map(|name| name.begun);
         if enough.is_some() && begun > enough {
-            break;
+            return Ok(survey);
         }
-        survey.read_ends(depot, chunk).await?;
-        if let Scope::Moment(Some(to)) = scope {
+        survey.read_ends(depot, chunk, &report, cache).await?;
+        if let (Scope::Moment(Some(to)), Some(_)) = (scope, shard_count) {
             enough = survey.vouched_by_logs(to);
         }
     }
+    if shard_count.is_none() && survey.bases.contains_key(&ShardId::CATALOG) {
+        survey.shard_count = survey.shards_seen();
+    }
+    survey.replace_lost_progress(history);
     Ok(survey)
 }
 
 impl Survey {
-    async fn read_ends(&mut self, depot: &Depot, listed: &[Listed]) -> Result<(), DepotError> {
+    /// Stops relying on the object that `error` names.
+    pub fn exclude(&mut self, error: DepotError) {
+        let Some(object) = error.lost_object() else { return };
+        self.logs.retain(|log| log.object != object);
+        self.bases.retain(|_, bases| {
+            bases.retain(|base| base.object != object);
+            !bases.is_empty()
+        });
+        if !self.is_damaged(object) {
+            self.damaged.push(error);
+        }
+    }
+
+    fn is_damaged(&self, object: &str) -> bool {
+        self.damaged.iter().any(|error| error.lost_object() == Some(object))
+    }
+
+    /// Takes the listed full backups, and compares the newest ones with the progress files.
+    fn list_bases(&mut self, history: &History, listed: Vec<Listed>, report: &DamageReport) {
+        for listed in listed {
+            let Some(name) = BaseName::parse(&listed.name) else {
+                continue;
+            };
+            match known_damage(&listed, report) {
+                Some(error) => self.damaged.push(error),
+                None => self.bases.entry(name.shard).or_default().push(BaseFile {
+                    object: listed.name,
+                    name,
+                    bytes: listed.bytes,
+                    modified: listed.written,
+                }),
+            }
+        }
+        for bases in self.bases.values_mut() {
+            bases.sort_by_key(|base| (base.name.at, base.name.position));
+        }
+        let standings = self.reached.iter().flat_map(|reached| &reached.shards);
+        let shards: BTreeSet<ShardId> = standings.map(|standing| standing.shard).collect();
+        for shard in shards {
+            let Some(note) = reached::newest(&self.reached, shard).and_then(|standing| standing.base) else {
+                continue;
+            };
+            let (position, at) = (note.position, note.at);
+            let object = history.base(&BaseName { shard, position, at });
+            let mut of_shard = self.bases.get(&shard).into_iter().flatten();
+            match of_shard.find(|base| base.object == object).map(|base| base.bytes) {
+                Some(bytes) if bytes == note.bytes => {}
+                Some(bytes) => {
+                    let reason = format!("it has {bytes} bytes instead of {}", note.bytes);
+                    self.exclude(DepotError::damaged(&object, bytes.min(note.bytes), reason));
+                }
+                None => self.exclude(DepotError::Missing(object)),
+            }
+        }
+    }
+
+    async fn check_base_ends(&mut self, depot: &Depot) -> Result<(), DepotError> {
+        let objects: Vec<String> = self.bases.values().flatten().map(|base| base.object.clone()).collect();
+        let ends = stream::iter(objects).map(|object| async move { end_of(depot, &object).await });
+        let ends: Vec<_> = ends.buffered(READS_MAX).collect().await;
+        for error in ends.into_iter().filter_map(Result::err) {
+            match error {
+                DepotError::Damaged { .. } => self.exclude(error),
+                // It has expired since it was listed.
+                DepotError::Missing(_) => {}
+                error => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_ends(
+        &mut self,
+        depot: &Depot,
+        listed: &[Listed],
+        report: &DamageReport,
+        cache: &LogCache,
+    ) -> Result<(), DepotError> {
         let logs = listed
             .iter()
             .filter_map(|listed| Some((listed, LogName::parse(&listed.name)?)));
         let ends = stream::iter(logs).map(|(listed, name)| async move {
-            let contents = log::contents(depot, &listed.name).await;
-            (listed, name, contents)
+            if let Some(error) = known_damage(listed, report) {
+                return Err(error);
+            }
+            match cache.get(&listed.name) {
+                Some(log) if (log.bytes, log.modified) == (listed.bytes, listed.written) => Ok(log.clone()),
+                _ => Ok(log_file(listed, name, &log::contents(depot, &listed.name).await?)),
+            }
         });
-        let ends: Vec<_> = ends.buffered(READS_MAX).collect().await;
-        for (listed, name, contents) in ends {
-            match contents {
-                Ok(contents) => self.logs.push(log_file(listed, name, &contents)),
+        let ends: Vec<Result<LogFile, DepotError>> = ends.buffered(READS_MAX).collect().await;
+        for end in ends {
+            match end {
+                Ok(log) => self.logs.push(log),
                 Err(error @ DepotError::Damaged { .. }) => self.damaged.push(error),
                 // Its time had come since it was listed.
                 Err(DepotError::Missing(_)) => {}
@@ -129,6 +238,76 @@ impl Survey {
             }
         }
         Ok(())
+    }
+
+    /// The shard count according to the objects, for a backup with neither progress files nor a manifest.
+    fn shards_seen(&self) -> u16 {
+        let damaged = self
+            .damaged
+            .iter()
+            .filter_map(|error| BaseName::parse(error.lost_object()?));
+        let claimed = self.logs.iter().flat_map(|log| &log.claims).map(|claim| claim.shard);
+        let shards = self
+            .bases
+            .keys()
+            .copied()
+            .chain(claimed)
+            .chain(damaged.map(|name| name.shard));
+        let counts = shards
+            .filter(|shard| *shard != ShardId::CATALOG)
+            .map(|shard| shard.0 + 1);
+        counts.max().unwrap_or(0)
+    }
+
+    /// Only the progress file says that an idle shard was still idle later. If it is lost, the log of the node's shards
+    /// is assumed to be complete up to the end of the backup.
+    fn replace_lost_progress(&mut self, history: &History) {
+        let writers: BTreeSet<_> = self.logs.iter().map(|log| log.name.node).collect();
+        for node in writers {
+            if !self.reached.iter().any(|reached| reached.node == node) {
+                self.exclude(DepotError::Missing(history.reached(node)));
+            }
+        }
+        let damaged = || self.damaged.iter().filter_map(DepotError::lost_object);
+        let is_lost = self.reached.is_empty() || damaged().any(|object| object.starts_with(&history.reached_all()));
+        if !is_lost || damaged().any(|object| LogName::parse(object).is_some()) {
+            return;
+        }
+        let standings = || self.reached.iter().flat_map(|reached| &reached.shards);
+        let claims = || self.logs.iter().flat_map(|log| &log.claims);
+        let bases = || self.bases.values().flatten().map(|base| base.name);
+        let times = standings().filter_map(|standing| standing.vouched);
+        let times = times
+            .chain(claims().map(|claim| claim.at))
+            .chain(bases().map(|base| base.at));
+        let Some(at) = times.max() else { return };
+        let has_leader = |shard| {
+            let mut current = self
+                .reached
+                .iter()
+                .filter(|file| file.written.plus_millis(PROGRESS_CURRENT_MS) >= at);
+            current.any(|file| {
+                file.shards
+                    .iter()
+                    .any(|led| led.shard == shard && led.at == file.written)
+            })
+        };
+        let assume = |shard| {
+            let runs = self
+                .logs
+                .iter()
+                .flat_map(|log| &log.runs)
+                .map(|(shard, _, last)| (*shard, *last));
+            let indexes = runs
+                .chain(standings().map(|standing| (standing.shard, standing.position.index)))
+                .chain(claims().map(|claim| (claim.shard, claim.position.index)))
+                .chain(bases().map(|base| (base.shard, base.position.index)));
+            let (_, index) = indexes.filter(|(of, _)| *of == shard).max()?;
+            let position = Position { term: u64::MAX, index };
+            Some(Claim { shard, at, position })
+        };
+        let shards = reached::groups(self.shard_count).filter(|shard| !has_leader(*shard));
+        self.assumed = shards.filter_map(assume).collect();
     }
 
     /// Older log objects hold nothing that is missing in the bases for this moment.
@@ -158,6 +337,14 @@ impl Survey {
     }
 }
 
+/// Damage that is known without reading the object. Stores answer a range request for an empty object with an error.
+fn known_damage(listed: &Listed, report: &DamageReport) -> Option<DepotError> {
+    match listed.bytes {
+        0 => Some(DepotError::damaged(&listed.name, 0, "it is empty")),
+        _ => report.damage_of(listed),
+    }
+}
+
 fn log_file(listed: &Listed, name: LogName, contents: &Contents) -> LogFile {
     let mut runs: Vec<(ShardId, u64, u64)> = Vec::new();
     let mut spans = contents.spans.clone();
@@ -175,6 +362,7 @@ fn log_file(listed: &Listed, name: LogName, contents: &Contents) -> LogFile {
         object: listed.name.clone(),
         name,
         bytes: listed.bytes,
+        modified: listed.written,
         written: contents.written,
         runs,
         claims: claims.into_values().collect(),

@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 
 use actors::device::RootId;
+use actors::time::Timestamp;
 use cluster::backup::roots_of;
 use futures::{stream, StreamExt as _};
 
 use super::{survey, Hole, Scope, Survey, Window};
 use crate::depot::{Depot, DepotError};
+use crate::erasure::erasures;
 use crate::format::base::BaseReader;
 use crate::format::log::LogReader;
-use crate::layout::History;
+use crate::layout::{BaseName, History};
+use crate::manifest::Manifest;
 use crate::reached;
 
 /// Objects that are read at the same time; each takes some 20 MiB of memory.
@@ -39,8 +42,10 @@ pub struct Checked {
     pub holes: Vec<Hole>,
     /// Groups without a base, by name.
     pub without_base: Vec<String>,
-    /// What can be restored, as far as the objects' names and ends say.
+    /// What can be restored from the intact objects.
     pub windows: Vec<Window>,
+    /// The newest moment that the progress files report as backed up.
+    pub reported: Option<Timestamp>,
     /// The root keys without which devices and back ends cannot prove who they are.
     pub roots: BTreeSet<RootId>,
 }
@@ -57,30 +62,17 @@ struct Object {
 /// # Errors
 /// The depot stopped answering. Damage is none.
 pub async fn verify(depot: &Depot, history: &History, told: &mut dyn FnMut(Progress)) -> Result<Checked, DepotError> {
-    let survey: Survey = survey(depot, history, Scope::All).await?;
-    let missing = reached::groups(survey.shard_count).filter(|shard| !survey.bases.contains_key(shard));
-    let mut checked = Checked {
-        holes: survey.holes(),
-        without_base: missing.map(|shard| shard.to_string()).collect(),
-        windows: survey.windows(),
-        ..Checked::default()
-    };
+    let mut survey: Survey = survey(depot, history, Scope::All).await?;
+    let mut checked = Checked::default();
     let bases = survey
         .bases
         .values()
         .flatten()
-        .map(|base| (&base.object, base.bytes, true));
-    let logs = survey.logs.iter().map(|log| (&log.object, log.bytes, false));
-    let objects: Vec<(&String, u64, bool)> = bases.chain(logs).collect();
-    checked.read.bytes_total = objects.iter().map(|(_, bytes, _)| bytes).sum();
-    checked.damaged = survey.damaged.clone();
-    let reads = stream::iter(&objects).map(|(object, bytes, is_base)| async move {
-        let read = match is_base {
-            true => check_base(depot, object).await,
-            false => check_log(depot, object).await,
-        };
-        (*bytes, read)
-    });
+        .map(|base| (base.object.clone(), base.bytes));
+    let logs = survey.logs.iter().map(|log| (log.object.clone(), log.bytes));
+    let objects: Vec<(String, u64)> = bases.chain(logs).collect();
+    checked.read.bytes_total = objects.iter().map(|(_, bytes)| bytes).sum();
+    let reads = stream::iter(objects).map(|(object, bytes)| async move { (bytes, read_object(depot, &object).await) });
     let mut reads = reads.buffer_unordered(READS_MAX);
     while let Some((bytes, read)) = reads.next().await {
         match read {
@@ -89,18 +81,41 @@ pub async fn verify(depot: &Depot, history: &History, told: &mut dyn FnMut(Progr
                 checked.entries += object.entries;
                 checked.roots.extend(object.roots);
             }
-            Err(error @ DepotError::Damaged { .. }) if checked.damaged.len() < DAMAGE_MAX => {
-                checked.damaged.push(error)
-            }
-            // Damage beyond what is named, or an object whose time had come since it was listed.
-            Err(DepotError::Damaged { .. } | DepotError::Missing(_)) => {}
+            Err(error @ DepotError::Damaged { .. }) => survey.exclude(error),
+            // It has expired since it was listed.
+            Err(DepotError::Missing(_)) => {}
             Err(error) => return Err(error),
         }
         checked.read.objects += 1;
         checked.read.bytes += bytes;
         told(checked.read);
     }
+    let missing = reached::groups(survey.shard_count).filter(|shard| !survey.bases.contains_key(shard));
+    checked.without_base = missing.map(|shard| shard.to_string()).collect();
+    checked.holes = survey.holes();
+    checked.windows = survey.windows();
+    checked.reported = reached::restorable(&survey.reached);
+    checked.damaged = survey.damaged;
+    checked.damaged.extend(erasures(depot, history).await?.damaged);
+    match depot.get_json::<Manifest>(&history.manifest()).await {
+        Ok(_) => {}
+        Err(error @ DepotError::Damaged { .. }) => checked.damaged.push(error),
+        Err(error) => return Err(error),
+    }
+    checked.damaged.truncate(DAMAGE_MAX);
     Ok(checked)
+}
+
+/// Reads a full backup or a log object, and verifies its checksums.
+pub(crate) async fn check_object(depot: &Depot, name: &str) -> Result<(), DepotError> {
+    read_object(depot, name).await.map(|_| ())
+}
+
+async fn read_object(depot: &Depot, name: &str) -> Result<Object, DepotError> {
+    match BaseName::parse(name) {
+        Some(_) => check_base(depot, name).await,
+        None => check_log(depot, name).await,
+    }
 }
 
 async fn check_base(depot: &Depot, name: &str) -> Result<Object, DepotError> {

@@ -1,16 +1,16 @@
 //! One group: its rows, then its log.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use actors::device::RootId;
-use actors::id::DeviceKey;
 use actors::time::Timestamp;
-use cluster::backup::{receipts_of, roots_of, GroupReplay, GroupRows, Logged, Renewed, Replayed, Restoration};
+use cluster::backup::{receipts_of, GroupReplay, GroupRows, Logged, Renewed, Replayed, Restoration};
 
 use super::{Acknowledged, Compared, Progress, RestoreError, RECEIPTS_MAX};
 use crate::depot::Depot;
+use crate::erasure::Erasures;
 use crate::format::base::BaseReader;
 use crate::format::end_of;
 use crate::library::{BaseFile, Cache, Replay, ShardPlan, Survey};
@@ -22,7 +22,7 @@ const REST_EVERY: usize = 4096;
 pub(super) struct Context {
     pub depot: Depot,
     pub cache: Cache,
-    pub erased: Arc<Vec<(DeviceKey, Timestamp)>>,
+    pub erased: Arc<Erasures>,
     /// Nothing that happened later is applied.
     pub until: Option<Timestamp>,
     pub progress: Arc<Progress>,
@@ -31,7 +31,7 @@ pub(super) struct Context {
 
 /// The log from an older base to the one that a plan begins with.
 pub(super) struct Check {
-    from: ShardPlan,
+    pub from: ShardPlan,
     to: BaseFile,
 }
 
@@ -70,8 +70,24 @@ pub(super) async fn restore(
         (group, compared) = compare(group, digest, false).await?;
     }
     let group = replay(&context, group, plan, &mut receipts).await?;
-    let erased = context.erased.clone();
-    let renewed = blocking(move || group.finish(&erased, point)).await?;
+    let renewed = blocking(move || {
+        // Of the final state: the log may have wrapped keys with another root key than the full backup has.
+        let mut roots = group.roots()?;
+        context
+            .roots
+            .lock()
+            .expect("no holder of this lock panics")
+            .append(&mut roots);
+        let mut erased = context.erased.devices.clone();
+        if !context.erased.damaged.is_empty() {
+            group.for_each_device(&mut |key| erased.extend(context.erased.erased_at(&key).map(|at| (key, at))))?;
+            // Keeps the last erasure of each device.
+            erased.sort();
+            erased = erased.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
+        }
+        group.finish(&erased, point)
+    })
+    .await?;
     Ok(Done {
         renewed,
         compared,
@@ -114,13 +130,6 @@ async fn rows(
         let (group, context) = (group.clone(), context.clone());
         writing = tokio::task::spawn_blocking(move || {
             let bytes: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
-            let mut roots = BTreeSet::new();
-            rows.iter().try_for_each(|row| roots_of(row, &mut roots))?;
-            context
-                .roots
-                .lock()
-                .expect("no holder of this lock panics")
-                .append(&mut roots);
             context.progress.rows.fetch_add(bytes as u64, Ordering::Relaxed);
             group.write(rows)
         });

@@ -4,6 +4,7 @@
 
 mod group;
 mod shard_reader;
+mod source;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,18 +15,20 @@ use actors::device::RootId;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
-use cluster::backup::{roots_of, Renewed, Restoration};
+use cluster::backup::{active_root_in_entry, active_root_in_row, Renewed, Restoration};
 use cluster::storage::reserve::disk_free;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 pub use shard_reader::{AccessReport, ShardReader};
 
 use crate::depot::{Depot, DepotError};
-use crate::erasure::erasures;
+use crate::erasure::{erasures, Erasures};
 use crate::format::base::BaseReader;
 use crate::format::end_of;
 use crate::layout::History;
-use crate::library::{survey, Cache, Plan, Scope, Survey, Unrestorable};
+use crate::library::{Cache, Plan, Replay, ShardPlan, Survey, Unrestorable};
+use crate::lineage::{write_ancestors, Lineage};
+use source::RestoreSource;
 
 /// Groups that are restored at the same time.
 const AT_ONCE: usize = 2;
@@ -45,10 +48,10 @@ pub enum RestoreError {
 }
 
 /// What to restore.
+#[derive(Clone)]
 pub struct Order {
     pub depot: Depot,
     pub history: History,
-    pub cluster_id: String,
     /// `None`: the newest moment that there is.
     pub to: Option<Timestamp>,
     /// Whether to begin further back than needed, and to compare with the digests on the way.
@@ -108,6 +111,8 @@ pub struct Restored {
     pub receipts: Vec<Acknowledged>,
     pub rows_bytes: u64,
     pub access: AccessReport,
+    /// Damaged or missing objects that the restore worked around, for the operator.
+    pub warnings: Vec<String>,
 }
 
 impl Order {
@@ -116,14 +121,46 @@ impl Order {
     /// # Errors
     /// See [`RestoreError`]; what was written is of no use then.
     pub async fn restore(&self, work: &Path, progress: &Arc<Progress>) -> Result<Restored, RestoreError> {
-        let survey = survey(&self.depot, &self.history, Scope::Moment(self.to)).await?;
-        let plan = survey.plan(self.to)?;
-        self.check_room(&plan, work).await?;
-        let erased = Arc::new(erasures(&self.depot, &self.cluster_id).await?);
+        let mut source = RestoreSource::open(self).await?;
+        let erased = Arc::new(erasures(&self.depot, &self.history).await?);
+        let lineage = Lineage::read(&self.depot, &self.history).await?;
+        let mut attempt = 0;
+        loop {
+            let state = state_dir(work, attempt);
+            match self
+                .restore_from(&source, (work, &state), erased.clone(), progress)
+                .await
+            {
+                Ok(restored) => {
+                    write_ancestors(&state, &self.history, &lineage)?;
+                    return Ok(restored);
+                }
+                Err(error) => source.fall_back(error, None).await?,
+            }
+            // Best effort: a write of the failed attempt may still be running.
+            let _ = std::fs::remove_dir_all(&state);
+            attempt += 1;
+        }
+    }
+
+    async fn restore_from(
+        &self,
+        source: &RestoreSource,
+        (work, state): (&Path, &Path),
+        erased: Arc<Erasures>,
+        progress: &Arc<Progress>,
+    ) -> Result<Restored, RestoreError> {
+        let RestoreSource { survey, plan, .. } = source;
+        self.check_room(plan, work).await?;
         let copies = work.join("log-objects");
         std::fs::create_dir_all(&copies)?;
-        let restoration = Restoration::begin(&work.join("state"))?;
-        progress.total.store(bytes_of(&survey, &plan), Ordering::Relaxed);
+        let restoration = Restoration::begin(state)?;
+        progress.total.store(bytes_of(survey, plan), Ordering::Relaxed);
+        progress.read.store(0, Ordering::Relaxed);
+        progress.rows.store(0, Ordering::Relaxed);
+        let mut warnings = source.warnings();
+        let damaged = erased.damaged.iter();
+        warnings.extend(damaged.map(|error| format!("{error}; the erasure was applied by the name of the record")));
         let shared = Arc::new(group::Context {
             depot: self.depot.clone(),
             cache: Cache::new(self.depot.clone(), copies.clone()),
@@ -133,7 +170,7 @@ impl Order {
             roots: Mutex::default(),
         });
         let groups = plan.shards.iter().map(|shard| {
-            let check = self.check.then(|| group::Check::of(&survey, shard)).flatten();
+            let check = self.check.then(|| group::Check::of(survey, shard)).flatten();
             group::restore(shared.clone(), &restoration, (shard.clone(), plan.at), check)
         });
         let groups: Vec<group::Done> = futures::stream::iter(groups)
@@ -153,29 +190,47 @@ impl Order {
             compared: groups.iter().filter_map(|done| done.compared.clone()).collect(),
             receipts: groups.into_iter().flat_map(|done| done.receipts).collect(),
             rows_bytes: progress.rows(),
+            warnings,
         })
     }
 }
 
 impl Order {
-    /// The root key that wrapped when the base of the catalog was made: a restore that lacks it at its end has read
-    /// everything for nothing.
+    /// The cluster's root key at the restored moment: a restore that lacks it at its end has read everything for
+    /// nothing.
     ///
     /// # Errors
     /// See [`RestoreError`].
     pub async fn root(&self) -> Result<BTreeSet<RootId>, RestoreError> {
-        let survey = survey(&self.depot, &self.history, Scope::Moment(self.to)).await?;
-        let plan = survey.plan(self.to)?;
-        let catalog = plan.shards.iter().find(|plan| plan.shard == ShardId::CATALOG);
-        let catalog = catalog.ok_or(Unrestorable::Nothing)?;
+        let mut source = RestoreSource::open(self).await?;
+        loop {
+            match self.root_in(shard_plan(&source.plan, ShardId::CATALOG)?).await {
+                Ok(root) => return Ok(root.into_iter().collect()),
+                Err(error) => source.fall_back(error, Some(ShardId::CATALOG)).await?,
+            }
+        }
+    }
+
+    /// `None` also if the log changes the key and a time is given: the restore may end before that entry.
+    async fn root_in(&self, catalog: ShardPlan) -> Result<Option<RootId>, RestoreError> {
         let mut reader = BaseReader::open(&self.depot, &catalog.base.object).await?;
-        let mut roots = BTreeSet::new();
+        let mut root = None;
         loop {
             let rows = reader.rows().await?;
             if rows.is_empty() {
-                return Ok(roots);
+                break;
             }
-            rows.iter().try_for_each(|row| roots_of(row, &mut roots))?;
+            root = rows.iter().find_map(active_root_in_row).or(root);
+        }
+        let mut log = Replay::new(Cache::direct(self.depot.clone()), catalog);
+        loop {
+            let entries = log.next().await?;
+            if entries.is_empty() {
+                return Ok(root);
+            }
+            if let Some(changed) = entries.iter().rev().find_map(active_root_in_entry) {
+                root = Some(changed).filter(|_| self.to.is_none());
+            }
         }
     }
 
@@ -199,6 +254,19 @@ impl Order {
         );
         Err(std::io::Error::new(std::io::ErrorKind::StorageFull, reason).into())
     }
+}
+
+/// Every attempt has a directory of its own, because the previous one may not be closed yet.
+fn state_dir(work: &Path, attempt: usize) -> std::path::PathBuf {
+    match attempt {
+        0 => work.join("state"),
+        _ => work.join(format!("state-{attempt}")),
+    }
+}
+
+fn shard_plan(plan: &Plan, shard: ShardId) -> Result<ShardPlan, Unrestorable> {
+    let found = plan.shards.iter().find(|plan| plan.shard == shard);
+    found.cloned().ok_or(Unrestorable::Nothing)
 }
 
 fn bytes_of(survey: &Survey, plan: &Plan) -> u64 {

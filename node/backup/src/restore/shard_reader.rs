@@ -1,7 +1,6 @@
 //! Reads a backup one shard at a time, without founding a cluster: for restoring single devices, and for finding the
 //! access that a restore to an earlier point grants again.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -11,9 +10,11 @@ use actors::time::Timestamp;
 use cluster::backup::{GroupReplay, Restoration, Reverted};
 use node_base::clock;
 
-use super::{group, Order, RestoreError};
-use crate::erasure::erasures;
-use crate::library::{survey, Cache, Plan, Scope, Unrestorable};
+use super::source::RestoreSource;
+use super::{group, shard_plan, state_dir, Order, RestoreError};
+use crate::erasure::{erasures, Erasures};
+use crate::library::Cache;
+use crate::reached;
 
 /// What a restore undoes of later revocations.
 #[derive(Clone, Debug)]
@@ -29,16 +30,22 @@ pub enum AccessReport {
 /// One point of a backup. Holds one shard on the disk at a time.
 pub struct ShardReader {
     context: Arc<group::Context>,
-    plan: Plan,
+    source: tokio::sync::Mutex<RestoreSource>,
+    at: Timestamp,
     state_dir: PathBuf,
-    erased: BTreeMap<DeviceKey, Timestamp>,
+    erased: Erasures,
     pub shard_count: u16,
 }
 
 impl ShardReader {
     /// The restore point.
     pub fn at(&self) -> Timestamp {
-        self.plan.at
+        self.at
+    }
+
+    /// Damaged or missing objects that the reader has worked around so far.
+    pub async fn warnings(&self) -> Vec<String> {
+        self.source.lock().await.warnings()
     }
 
     /// Replays a shard. Drop the result before reading the next one.
@@ -46,12 +53,19 @@ impl ShardReader {
     /// # Errors
     /// See [`RestoreError`].
     pub async fn read(&self, shard: ShardId) -> Result<GroupReplay, RestoreError> {
-        let plan = self.plan.shards.iter().find(|plan| plan.shard == shard);
-        let plan = plan.ok_or(Unrestorable::Nothing)?.clone();
+        let mut source = self.source.lock().await;
         if self.state_dir.exists() {
             std::fs::remove_dir_all(&self.state_dir)?;
         }
-        group::replayed(&self.context, &Restoration::begin(&self.state_dir)?, plan).await
+        let mut attempt = 0;
+        loop {
+            let restoration = Restoration::begin(&state_dir(&self.state_dir, attempt))?;
+            match group::replayed(&self.context, &restoration, shard_plan(&source.plan, shard)?).await {
+                Ok(group) => return Ok(group),
+                Err(error) => source.fall_back(error, Some(shard)).await?,
+            }
+            attempt += 1;
+        }
     }
 
     /// A device of a shard that was read.
@@ -61,7 +75,7 @@ impl ShardReader {
     pub fn device(&self, shard: &GroupReplay, key: &DeviceKey) -> Result<DeviceState, RestoreError> {
         let device = shard.device(key)?;
         let created = device.registration.as_ref().map(|registration| registration.created_at);
-        match created.zip(self.erased.get(key).copied()) {
+        match created.zip(self.erased.erased_at(key)) {
             Some((created, erased)) if created <= erased => Err(RestoreError::Erased(erased)),
             _ => Ok(device),
         }
@@ -75,19 +89,17 @@ impl Order {
     /// See [`RestoreError`].
     pub async fn shard_reader(&self, work: &Path) -> Result<ShardReader, RestoreError> {
         let mut reader = self.reader_at(work, self.to).await?;
-        for (key, at) in erasures(&self.depot, &self.cluster_id).await? {
-            let latest = reader.erased.entry(key).or_default();
-            *latest = at.max(*latest);
-        }
+        reader.erased = erasures(&self.depot, &self.history).await?;
         Ok(reader)
     }
 
     async fn reader_at(&self, work: &Path, to: Option<Timestamp>) -> Result<ShardReader, RestoreError> {
-        let survey = survey(&self.depot, &self.history, Scope::Moment(to)).await?;
+        let mut source = RestoreSource::open(&Self { to, ..self.clone() }).await?;
+        source.is_pinned = true;
         let copies = work.join("log-objects");
         std::fs::create_dir_all(&copies)?;
         Ok(ShardReader {
-            plan: survey.plan(to)?,
+            at: source.plan.at,
             context: Arc::new(group::Context {
                 depot: self.depot.clone(),
                 cache: Cache::new(self.depot.clone(), copies),
@@ -97,8 +109,9 @@ impl Order {
                 roots: Mutex::default(),
             }),
             state_dir: work.join("state"),
-            erased: BTreeMap::new(),
-            shard_count: survey.shard_count,
+            erased: Erasures::default(),
+            shard_count: source.survey.shard_count,
+            source: tokio::sync::Mutex::new(source),
         })
     }
 
@@ -119,8 +132,8 @@ impl Order {
     async fn compare_with_newest(&self, scratch: &Path, restored: &Restoration) -> Result<AccessReport, RestoreError> {
         let newest = self.reader_at(scratch, None).await?;
         let mut reverted = Vec::new();
-        for plan in &newest.plan.shards {
-            let later = newest.read(plan.shard).await?;
+        for shard in reached::groups(newest.shard_count) {
+            let later = newest.read(shard).await?;
             reverted.extend(restored.reverted(&later, clock::now())?);
         }
         reverted.sort();

@@ -130,6 +130,10 @@ metrics_table! {
         "Age of the newest moment that can be restored, by what lies in the depot; +Inf while there is none.";
     BACKUP_FAILURES Counter "holdfast_backup_failures_total" [] "failures"
         "Times the depot of the backups did not take or give something.";
+    BACKUP_PROBLEMS Gauge "holdfast_backup_problems" ["kind"] "problems"
+        "Problems of the backup that this node sees: store, gap, stalled, incomplete, retention or root_key.";
+    BACKUP_REPAIRS Counter "holdfast_backup_repairs_total" [] "repairs"
+        "Full backups of a shard that this node scheduled because objects were missing or damaged.";
     BACKUP_OBJECTS Counter "holdfast_backup_objects_total" ["kind"] "objects"
         "Objects this node has written into the depot: log, base, or reached (how far it came).";
     BACKUP_BYTES Counter "holdfast_backup_bytes_total" ["kind"] "bytes"

@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use actors::time::Timestamp;
 use clap::Args;
+use node_backup::{Depot, DepotSettings};
+use node_base::depot::Place;
 use node_base::stamp;
 use reqwest::Method;
 use serde::Deserialize;
@@ -58,6 +60,7 @@ pub async fn run(args: CreateArgs, output: Output) -> Result<(), Failure> {
     let client = client(&args.target)?;
     let view = look(&client).await?;
     if let Some(to) = args.to.as_deref().filter(|to| view.depot.as_deref() != Some(*to)) {
+        create_directory(to)?;
         let depot = args.access.open(Some(to), None)?.depot;
         let place = depot.place().to_owned();
         let (name, restorable) = remote::write(remote::nodes(&args.target).await?, depot).await?;
@@ -77,6 +80,19 @@ pub async fn run(args: CreateArgs, output: Output) -> Result<(), Failure> {
     let since = asked["since"].as_str().unwrap_or_default().to_owned();
     let (name, restorable) = follow(&client, &since).await?;
     tell(&depot, &name, &restorable, output);
+    Ok(())
+}
+
+/// Only this command may create the directory that it names; the others read.
+fn create_directory(place: &str) -> Result<(), Failure> {
+    let here = std::env::current_dir().map_err(|error| Failure::disk("this directory cannot be read", &error))?;
+    if let Ok(place @ Place::Directory(_)) = Place::parse(place, &here) {
+        let settings = DepotSettings {
+            place: place.to_string(),
+            ..DepotSettings::default()
+        };
+        Depot::create(&settings).map_err(super::depot::failed)?;
+    }
     Ok(())
 }
 

@@ -107,6 +107,9 @@ pub async fn run(
         restore.shard(shard, ids, filter.as_ref()).await;
     }
     drop(progress);
+    for warning in reader.warnings().await {
+        output::warn(&format!("warning: {warning}"));
+    }
     let is_single = selection.device.len() == 1 && selection.devices.is_none();
     restore.report(is_single, output)
 }

@@ -116,6 +116,7 @@ async fn try_out(
             None
         }
     };
+    report.problems.extend(restored.warnings.iter().cloned());
     for compared in restored.compared.iter().filter(|compared| !compared.equal) {
         report.problems.push(format!(
             "shard {} is not what it was at entry {}",

@@ -1,7 +1,11 @@
 //! `holdfast backup list`: the clusters in a depot, and the moments to which each can return.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use node_backup::library::{histories, survey, Scope, Survey};
+use node_backup::lineage::Lineage;
+use node_backup::reached;
 use node_base::stamp;
 use serde_json::{json, Value};
 
@@ -26,16 +30,25 @@ pub async fn run(args: ListArgs, output: Output) -> Result<(), Failure> {
     let opened = args.access.open(args.from.as_deref(), Some(&args.target.dir))?;
     let mut progress = Progress::new();
     let mut found = Vec::new();
+    let mut parents = BTreeMap::new();
     for history in histories(&opened.depot, None).await.map_err(failed)? {
         progress.say(&format!("reading {}", history.folder));
         let survey = survey(&opened.depot, &history, Scope::All).await.map_err(failed)?;
+        let lineage = Lineage::read(&opened.depot, &history).await.map_err(failed)?;
+        parents.extend(
+            lineage
+                .ancestors
+                .into_iter()
+                .next()
+                .map(|parent| (history.folder.clone(), parent)),
+        );
         found.push((history.folder, survey));
     }
     drop(progress);
     match output {
         Output::Json => output::json(&json!({
             "depot": opened.depot.place(),
-            "backups": found.iter().map(|(name, survey)| document(name, survey)).collect::<Vec<_>>(),
+            "backups": found.iter().map(|(name, survey)| document(name, survey, parents.get(name))).collect::<Vec<_>>(),
         })),
         Output::Table if found.is_empty() => output::line(&format!("{} holds no backup", opened.depot.place())),
         Output::Table => {
@@ -45,6 +58,14 @@ pub async fn run(args: ListArgs, output: Output) -> Result<(), Failure> {
             );
             if found.iter().any(|(_, survey)| survey.windows().len() > 1) {
                 output::line("\nBetween the rows of one backup a part is missing: those moments cannot be restored.");
+            }
+            for (name, parent) in &parents {
+                output::line(&format!("{name} descends from {parent}"));
+            }
+            for (name, _) in found.iter().filter(|(_, survey)| is_damaged(survey)) {
+                output::line(&format!(
+                    "{name}: objects are missing or damaged; `holdfast backup verify` names them"
+                ));
             }
         }
     }
@@ -60,7 +81,11 @@ fn bases(survey: &Survey) -> usize {
     survey.bases.values().map(Vec::len).sum()
 }
 
-fn document(name: &str, survey: &Survey) -> Value {
+fn is_damaged(survey: &Survey) -> bool {
+    !survey.damaged.is_empty() || reached::groups(survey.shard_count).any(|shard| survey.has_gap(shard))
+}
+
+fn document(name: &str, survey: &Survey, parent: Option<&String>) -> Value {
     let windows = survey.windows();
     let moments = windows
         .iter()
@@ -68,7 +93,8 @@ fn document(name: &str, survey: &Survey) -> Value {
     let damaged: Vec<String> = survey.damaged.iter().map(ToString::to_string).collect();
     json!({
         "name": name, "moments": moments.collect::<Vec<_>>(), "shards": survey.shard_count,
-        "bases": bases(survey), "bytes": bytes(survey), "damaged": damaged,
+        "bases": bases(survey), "bytes": bytes(survey), "damaged": damaged, "missing_entries": survey.holes(),
+        "restored_from": parent,
     })
 }
 
@@ -84,6 +110,7 @@ fn rows(name: &str, survey: &Survey) -> Vec<Vec<String>> {
     };
     let windows = survey.windows();
     match windows.is_empty() {
+        true if is_damaged(survey) => vec![row("not restorable".to_owned(), String::new())],
         true => vec![row("not complete yet".to_owned(), String::new())],
         false => windows
             .iter()

@@ -97,9 +97,7 @@ impl Moment {
             is_drill: check,
         };
         let history = selection.select(&opened.depot).await?;
-        let (cluster_id, _) = history.folder.rsplit_once('-').unwrap_or_default();
         let order = Order {
-            cluster_id: cluster_id.to_owned(),
             depot: opened.depot,
             history,
             to: moment,

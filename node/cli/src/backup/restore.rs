@@ -152,16 +152,21 @@ struct Done {
     rows: u64,
     began: Instant,
     access: node_backup::restore::AccessReport,
+    warnings: Vec<String>,
 }
 
 impl Done {
     fn of(restored: &Restored, began: Instant) -> Self {
+        for warning in &restored.warnings {
+            output::warn(&format!("warning: {warning}"));
+        }
         Self {
             at: restored.at,
             devices: restored.groups.iter().map(|group| group.devices).sum(),
             rows: restored.rows_bytes,
             began,
             access: restored.access.clone(),
+            warnings: restored.warnings.clone(),
         }
     }
 
@@ -170,7 +175,7 @@ impl Done {
         match output {
             Output::Json => output::json(&json!({
                 "dir": dir, "restored_to": at, "devices": self.devices, "rows_bytes": self.rows, "seconds": secs,
-                "paused": true, "access": pause::access_json(&self.access),
+                "paused": true, "access": pause::access_json(&self.access), "warnings": self.warnings,
             })),
             Output::Table => output::line(&format!(
                 "{} devices as of {at}, {} of rows in {secs:.0} s\n{}\n{next}",

@@ -119,15 +119,23 @@ fn problems(checked: &Checked, keyring: Option<&Keyring>) -> Vec<String> {
         format!("shard {}: entries {first} to {last} are in no object", hole.shard)
     }));
     let without = checked.without_base.iter();
-    problems.extend(without.map(|shard| format!("shard {shard} has no base yet: nothing of it can be restored")));
-    if checked.windows.is_empty() && problems.is_empty() {
-        problems.push("no moment can be restored yet".to_owned());
+    problems
+        .extend(without.map(|shard| format!("shard {shard} has no intact full backup: nothing of it can be restored")));
+    let newest = checked.windows.last().map(|window| window.to);
+    match (newest, checked.reported) {
+        (None, _) => problems.push("no moment can be restored".to_owned()),
+        (Some(newest), Some(reported)) if newest < reported => problems.push(format!(
+            "the backup was written until {}, but changes after {} cannot be restored",
+            stamp::text(reported),
+            stamp::text(newest)
+        )),
+        _ => {}
     }
     if let Some(keyring) = keyring {
         let missing = checked.roots.iter().filter(|root| !keyring.has(**root));
         problems.extend(missing.map(|root| {
             format!(
-                "the root key {root} is missing here: devices whose keys it wraps could not connect after a restore"
+                "the root key {root} is missing here: devices whose keys it wraps could not connect after a restore of a moment at which it was in use"
             )
         }));
     }

@@ -19,10 +19,19 @@ pub struct BackupSeen {
     pub restorable: Option<String>,
     pub age_seconds: Option<f64>,
     pub trouble: Option<TroubleSeen>,
+    #[serde(default)]
+    pub problems: Vec<BackupProblem>,
     pub last_passed: Option<DrillSeen>,
     pub last_drill: Option<DrillSeen>,
     #[serde(default)]
     pub drill_overdue: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct BackupProblem {
+    pub kind: String,
+    pub message: String,
+    pub advice: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -84,7 +93,7 @@ impl BackupSeen {
         }
         let cause = self.trouble.as_ref().map(|trouble| trouble.error.clone());
         let is_old = self.age_seconds.is_some_and(|age| age > AGE_WORRY);
-        if is_old || self.restorable.is_none() && cause.is_some() {
+        if is_old || cause.is_some() {
             let newest = self.restorable.as_deref().unwrap_or("never");
             worries.push(Worry {
                 serious: false,
@@ -96,6 +105,15 @@ impl BackupSeen {
                 ..Worry::default()
             });
         }
+        // A store that fails is reported once.
+        let problems = self.problems.iter();
+        let problems = problems.filter(|problem| problem.kind != "store" || self.trouble.is_none());
+        worries.extend(problems.map(|problem| Worry {
+            serious: false,
+            what: problem.message.clone(),
+            advice: problem.advice.clone(),
+            ..Worry::default()
+        }));
         if let Some(drill) = self.last_drill.as_ref().filter(|drill| !drill.passed) {
             worries.push(Worry {
                 serious: false,
@@ -134,6 +152,17 @@ mod tests {
             (fresh, 0, ""),
             (old.as_str(), 1, "since 2026-12-23T12:00:00.000Z is in no backup"),
             (stuck, 1, "since never"),
+            (
+                r#"{"depot":"/b","restorable":"noon","age_seconds":11.0,"trouble":{"since":"x","error":"down"},
+                    "problems":[{"kind":"store","message":"down","advice":""}]}"#,
+                1,
+                "since noon is in no backup",
+            ),
+            (
+                r#"{"depot":"/b","problems":[{"kind":"stalled","message":"no node is writing","advice":""}]}"#,
+                1,
+                "no node is writing",
+            ),
             (r#"{"depot":null}"#, 0, ""),
             (
                 r#"{"depot":"/b","restorable":"x","last_drill":{"at":"monday","passed":false}}"#,

@@ -1,6 +1,7 @@
 //! `cluster rewrap`: after a rotation of the root key, every key of every tenant is wrapped by the new one.
 
 use clap::Args;
+use node_base::{clock, stamp};
 use reqwest::Method;
 use serde_json::{json, Value};
 
@@ -36,6 +37,7 @@ pub async fn rewrap(args: RewrapArgs, output: Output) -> Result<(), Failure> {
         one_tenant(&client, &tenant, &mut sum, &mut progress).await?;
     }
     drop(progress);
+    let backup = renew_backup(&args.target, sum.wrapped > 0).await;
     let Sum {
         root,
         looked_at,
@@ -45,9 +47,11 @@ pub async fn rewrap(args: RewrapArgs, output: Output) -> Result<(), Failure> {
     match output {
         Output::Json => output::json(&json!({
             "root": root, "looked_at": looked_at, "wrapped": wrapped, "out_of_reach": out_of_reach,
+            "backup": backup,
         })),
         Output::Table => output::line(&format!(
-            "{looked_at} devices, groups and policies have keys; those of {wrapped} were wrapped anew, by root key {root}"
+            "{looked_at} devices, groups and policies have keys; those of {wrapped} were wrapped anew, by root key {root}{}",
+            backup.map(|note| format!("\n{note}")).unwrap_or_default()
         )),
     }
     if out_of_reach.is_empty() {
@@ -63,6 +67,37 @@ pub async fn rewrap(args: RewrapArgs, output: Output) -> Result<(), Failure> {
     )
     .because(some.join("\n"))
     .advise("put that root key's line back into security.root_key_file of every node, or give these new keys"))
+}
+
+/// Requests a new full backup if keys have changed, and says how long the old root key is needed. `None`: the cluster
+/// makes no backups.
+async fn renew_backup(target: &Target, keys_changed: bool) -> Option<String> {
+    const PATH: &str = "/api/v1/backups";
+    const ADVICE: &str = "existing backups need the old root key: keep it";
+    let client = client(target).ok()?;
+    let Ok(answer) = client.get(PATH).await else {
+        return Some(format!("{ADVICE} until they have expired, if this cluster has any"));
+    };
+    answer.body["depot"].as_str()?;
+    let mut note = match answer.body["keep_seconds"].as_u64() {
+        // The full backup before the oldest retained moment is up to a fifth of the period older.
+        Some(keep) => {
+            let until = clock::now().plus_millis(keep.saturating_mul(1200));
+            format!("{ADVICE} until {}, when they have expired", stamp::text(until))
+        }
+        None => format!("{ADVICE} until they have expired"),
+    };
+    if keys_changed {
+        let request = Request {
+            path: PATH,
+            ..Request::default()
+        };
+        note.push_str(match client.send(Method::POST, request).await {
+            Ok(_) => "\na new full backup was started; moments from now on need only the new root key",
+            Err(_) => "\nfailed to start a new full backup: run `holdfast backup create`",
+        });
+    }
+    Some(note)
 }
 
 async fn all_tenants(target: &Target) -> Result<Vec<String>, Failure> {

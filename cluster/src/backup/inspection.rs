@@ -1,0 +1,44 @@
+//! Queries on a replayed group: the root keys that it needs, and its devices.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use actors::device::RootId;
+use actors::id::DeviceKey;
+
+use super::{roots_of, GroupReplay};
+use crate::storage::keys::{self, KeyRange};
+
+impl GroupReplay {
+    /// The root keys that wrap keys in the applied state.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn roots(&self) -> io::Result<BTreeSet<RootId>> {
+        let (space, view) = self.shared.pinned()?;
+        let (mut roots, mut outcome) = (BTreeSet::new(), Ok(()));
+        for KeyRange { from, to } in [space.devices(), space.extras(&[])] {
+            view.scan(&from, &to, &mut |key, value| {
+                let row = (key[keys::GENERATION_PREFIX_LEN..].to_vec(), value.to_vec());
+                if let Err(error) = roots_of(&row, &mut roots) {
+                    outcome = Err(error);
+                }
+                outcome.is_ok()
+            })?;
+        }
+        outcome.map(|()| roots)
+    }
+
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn for_each_device(&self, visit: &mut dyn FnMut(DeviceKey)) -> io::Result<()> {
+        let (space, view) = self.shared.pinned()?;
+        let KeyRange { from, to } = space.devices();
+        view.scan(&from, &to, &mut |row, _| {
+            if let Some(key) = keys::parse_device(row) {
+                visit(key);
+            }
+            true
+        })
+    }
+}

@@ -1,0 +1,200 @@
+//! Compares the progress files with the objects that the store holds, and repairs a gap with a new full backup.
+//!
+//! Every node runs this check. It lists objects and reads the index of log objects that changed; checksums of the
+//! contents are verified by [`super::scrubber`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use actors::id::ShardId;
+use actors::time::Timestamp;
+use metrics::counter;
+use node_base::observe::metrics::names;
+use tokio::time::sleep;
+
+use super::desk::Desk;
+use crate::depot::{DepotError, Listed};
+use crate::layout::History;
+use crate::library::{survey_cached, LogCache, Scope, Survey};
+use crate::manifest::Manifest;
+use crate::reached::{self, BaseNote, Reached};
+use crate::retention;
+
+/// Intervals between two checks of an intact backup.
+const CHECK_INTERVALS: u32 = 6;
+/// Log objects after a full backup, beyond which a new one is written. Bounds this check, and the start of a restore.
+const LOG_OBJECTS_MAX: usize = 20_000;
+
+/// The result of the last check.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    /// The newest restore point that the store's objects supported.
+    verified: Option<Timestamp>,
+    /// Whether the objects matched the progress files.
+    consistent: bool,
+    /// Shards with a gap in two consecutive checks.
+    pub gaps: BTreeSet<ShardId>,
+    /// Why the check failed.
+    pub error: Option<String>,
+    pub retention_error: Option<String>,
+    pub manifest: Option<Manifest>,
+    /// The full backups and log objects that the newest restore point depends on, for the scrubber.
+    pub objects: Vec<Listed>,
+}
+
+impl Inventory {
+    /// The newest restore point. Progress files advance it only while the last check has confirmed them.
+    pub fn restorable(&self, progress: &[Reached]) -> Option<Timestamp> {
+        let reported = reached::restorable(progress).filter(|_| self.consistent);
+        self.verified.max(reported)
+    }
+}
+
+#[derive(Default)]
+struct InventoryChecker {
+    cache: LogCache,
+    /// Findings of the previous check. A listing may be stale, as on NFS, so a finding counts the second time.
+    gaps: BTreeSet<ShardId>,
+    suspects: BTreeMap<ShardId, BaseNote>,
+}
+
+pub async fn run(desk: &Desk) {
+    let mut checker = InventoryChecker::default();
+    let mut checked = Instant::now();
+    loop {
+        sleep(super::look::to_next(desk)).await;
+        let Some(history) = desk.history() else { continue };
+        let is_requested = std::mem::take(&mut desk.lock().check_requested);
+        let is_intact = desk.lock().inventory.consistent && checker.suspects.is_empty();
+        if is_intact && !is_requested && checked.elapsed() < desk.settings.interval * CHECK_INTERVALS {
+            continue;
+        }
+        checked = Instant::now();
+        if let Err(error) = checker.check(desk, &history).await {
+            counter!(names::BACKUP_FAILURES).increment(1);
+            let mut inner = desk.lock();
+            inner.inventory.verified = inner.inventory.restorable(&inner.known);
+            inner.inventory.consistent = false;
+            inner.inventory.error = Some(error.to_string());
+        }
+    }
+}
+
+impl InventoryChecker {
+    async fn check(&mut self, desk: &Desk, history: &History) -> Result<(), DepotError> {
+        // Before the listing, so that these full backups must be in it.
+        let expected = complete_bases(desk);
+        let mut survey = survey_cached(&desk.depot, history, Scope::Moment(None), &self.cache).await?;
+        survey.assumed.clear();
+        let gaps = reached::groups(survey.shard_count).filter(|shard| survey.has_gap(*shard));
+        let gaps: BTreeSet<ShardId> = gaps.collect();
+        let verified = survey.windows().last().map(|window| window.to);
+        let consistent = gaps.is_empty() && verified.is_some() && verified >= reached::restorable(&survey.reached);
+        self.repair(desk, &survey, expected);
+        {
+            let inventory = &mut desk.lock().inventory;
+            (inventory.verified, inventory.consistent, inventory.error) = (verified, consistent, None);
+            inventory.gaps = &gaps & &self.gaps;
+            inventory.objects = newest_objects(&survey);
+        }
+        self.gaps = gaps;
+        let oldest = survey.bases.values().flatten().map(|base| base.name.at).min();
+        self.cache = survey.logs.into_iter().map(|log| (log.object.clone(), log)).collect();
+
+        let retention_error = retention::last_error(&desk.depot, history).await?;
+        desk.lock().inventory.retention_error = retention_error;
+        let manifest = update_manifest(desk, history, oldest).await?;
+        desk.lock().inventory.manifest = Some(manifest);
+        Ok(())
+    }
+
+    /// Schedules a new full backup for the shards of this node whose newest one, or the log after it, is incomplete.
+    fn repair(&mut self, desk: &Desk, survey: &Survey, expected: BTreeMap<ShardId, BaseNote>) {
+        let previous = std::mem::take(&mut self.suspects);
+        for (shard, note) in expected {
+            let mut inner = desk.lock();
+            let progress = inner.shards.get_mut(&shard);
+            let Some(progress) = progress.filter(|progress| progress.complete_base() == Some(note)) else {
+                continue;
+            };
+            if is_intact(survey, shard, note) {
+                if survey.logs.iter().filter(|log| log.name.begun > note.at).count() > LOG_OBJECTS_MAX {
+                    progress.request_base();
+                }
+            } else if previous.get(&shard) == Some(&note) {
+                progress.invalidate();
+                counter!(names::BACKUP_REPAIRS).increment(1);
+                tracing::warn!(
+                    %shard,
+                    place = desk.depot.place(),
+                    "backup objects are missing or damaged; writing a new full backup"
+                );
+            } else {
+                self.suspects.insert(shard, note);
+            }
+        }
+    }
+}
+
+fn complete_bases(desk: &Desk) -> BTreeMap<ShardId, BaseNote> {
+    let inner = desk.lock();
+    let shards = inner.shards.iter();
+    shards
+        .filter_map(|(shard, progress)| Some((*shard, progress.complete_base()?)))
+        .collect()
+}
+
+/// Whether the store holds this full backup and the log that the progress files report after it.
+fn is_intact(survey: &Survey, shard: ShardId, note: BaseNote) -> bool {
+    let mut bases = survey.bases.get(&shard).into_iter().flatten();
+    let Some(base) = bases.find(|base| (base.name.position, base.name.at) == (note.position, note.at)) else {
+        return false;
+    };
+    let standing = reached::newest(&survey.reached, shard).filter(|standing| standing.base == Some(note));
+    standing.is_none_or(|standing| survey.last_index(base) >= standing.position.index)
+}
+
+fn newest_objects(survey: &Survey) -> Vec<Listed> {
+    let listed = |name: &String, bytes, written| Listed {
+        name: name.clone(),
+        bytes,
+        written,
+    };
+    let bases = || survey.bases.values().filter_map(|bases| bases.last());
+    let oldest = bases().map(|base| base.name.at).min();
+    let logs = survey.logs.iter().filter(|log| Some(log.written) >= oldest);
+    let logs = logs.map(|log| listed(&log.object, log.bytes, log.modified));
+    bases()
+        .map(|base| listed(&base.object, base.bytes, base.modified))
+        .chain(logs)
+        .collect()
+}
+
+/// Any node writes a missing manifest or missing ancestors; the catalog's leader keeps the rest current. `oldest` is
+/// the time of the oldest full backup.
+async fn update_manifest(desk: &Desk, history: &History, oldest: Option<Timestamp>) -> Result<Manifest, DepotError> {
+    let stored = Manifest::read(&desk.depot, history).await?;
+    let mut manifest = stored.clone().unwrap_or_else(|| {
+        let mut manifest = desk.lock().inventory.manifest.clone().unwrap_or_else(|| Manifest {
+            lineage: desk.initial_lineage.clone(),
+            ..Manifest::default()
+        });
+        manifest.lineage.started = manifest.lineage.started.min(oldest.unwrap_or(Timestamp(u64::MAX)));
+        manifest
+    });
+    if manifest.lineage.ancestors.is_empty() {
+        manifest.lineage.ancestors.clone_from(&desk.settings.ancestors);
+    }
+    if stored.is_none() || desk.groups.led().contains(&ShardId::CATALOG) {
+        manifest.cluster_id = history.cluster_id().to_owned();
+        manifest.shards = desk.groups.shard_count();
+        manifest.keep_seconds = desk.settings.keep.as_secs();
+        if let Some(active) = desk.groups.root_key() {
+            manifest.update_root_keys(&active, desk.groups.now(), oldest.unwrap_or_default());
+        }
+    }
+    if stored.as_ref() != Some(&manifest) {
+        desk.depot.put_json(&history.manifest(), &manifest).await?;
+    }
+    Ok(manifest)
+}

@@ -1,0 +1,130 @@
+//! Which backups descend from which (`docs/adr/0067`). Erasure and retention follow the lineage, not the cluster id.
+//!
+//! A restore writes the ancestors into the restored state directory, and the restored nodes copy them into the manifest
+//! of their own backup.
+
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use actors::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::depot::{Depot, DepotError};
+use crate::layout::{BaseName, History};
+use crate::library::histories;
+use crate::manifest::Manifest;
+use crate::reached::Reached;
+
+/// In the state directory of a restored node.
+pub const ANCESTORS_FILE: &str = "backup-ancestors.json";
+/// Ancestors that are recorded; older ones are dropped.
+const ANCESTORS_MAX: usize = 64;
+/// A related cluster that has written nothing for this long counts as replaced.
+const INACTIVE_MS: u64 = 24 * 3600 * 1000;
+/// A restore skips at least this many Raft terms.
+const RESTORED_TERM_MIN: u64 = 1 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// When the cluster started to write this backup.
+    pub started: Timestamp,
+    /// The backup that the cluster was restored from, followed by the ancestors of that backup.
+    pub ancestors: Vec<String>,
+}
+
+impl Lineage {
+    /// # Errors
+    /// See [`DepotError`].
+    pub async fn read(depot: &Depot, history: &History) -> Result<Self, DepotError> {
+        let recorded = Manifest::read(depot, history).await?.map(|manifest| manifest.lineage);
+        if let Some(lineage) = recorded.as_ref().filter(|lineage| !lineage.ancestors.is_empty()) {
+            return Ok(lineage.clone());
+        }
+        let listed = depot.list(&format!("{}/catalog", history.bases())).await?;
+        let bases: Vec<BaseName> = listed.iter().filter_map(|base| BaseName::parse(&base.name)).collect();
+        let mut lineage = recorded.unwrap_or_else(|| Self {
+            started: bases.iter().map(|base| base.at).min().unwrap_or_default(),
+            ancestors: Vec::new(),
+        });
+        // Earlier versions recorded no ancestors. A cluster that they restored descends from the clusters with its id
+        // that had stopped before it started.
+        if bases.iter().any(|base| base.position.term >= RESTORED_TERM_MIN) {
+            for other in histories(depot, Some(history.cluster_id())).await? {
+                if other != *history && last_write(depot, &other).await? < lineage.started {
+                    lineage.ancestors.push(other.folder);
+                }
+            }
+        }
+        Ok(lineage)
+    }
+
+    pub fn descends_from(&self, history: &History) -> bool {
+        self.ancestors.contains(&history.folder)
+    }
+
+    /// Whether this cluster has replaced, by the time `at`, a related one that last wrote its backup at `last_write`.
+    /// A rehearsal has not: the original keeps writing.
+    pub fn has_replaced(&self, last_write: Timestamp, at: Timestamp) -> bool {
+        last_write < self.started || last_write.plus_millis(INACTIVE_MS) < at
+    }
+}
+
+/// Whether one backup descends from the other, or both from a third.
+pub fn are_related((one, of_one): (&History, &Lineage), (other, of_other): (&History, &Lineage)) -> bool {
+    of_one.descends_from(other)
+        || of_other.descends_from(one)
+        || of_one.ancestors.iter().any(|name| of_other.ancestors.contains(name))
+}
+
+/// When a node last wrote its progress file, by the cluster's clock, so that copying a store does not change it.
+///
+/// # Errors
+/// See [`DepotError`].
+pub async fn last_write(depot: &Depot, history: &History) -> Result<Timestamp, DepotError> {
+    let mut last = Timestamp::default();
+    for listed in depot.list(&history.reached_all()).await? {
+        let progress: Option<Reached> = depot.get_json_if_valid(&listed.name).await?;
+        last = last.max(progress.map_or(listed.written, |progress| progress.written));
+    }
+    Ok(last)
+}
+
+/// Records in `state_dir` that its state was restored from `source`.
+///
+/// # Errors
+/// The disk failed.
+pub fn write_ancestors(state_dir: &Path, source: &History, of_source: &Lineage) -> io::Result<()> {
+    let ancestors = std::iter::once(&source.folder).chain(&of_source.ancestors);
+    let ancestors: Vec<&String> = ancestors.take(ANCESTORS_MAX).collect();
+    let mut file = std::fs::File::create(state_dir.join(ANCESTORS_FILE))?;
+    file.write_all(&serde_json::to_vec(&ancestors)?)?;
+    file.sync_all()
+}
+
+/// What [`write_ancestors`] recorded; empty on a node that was not restored.
+pub fn read_ancestors(state_dir: &Path) -> Vec<String> {
+    let path = state_dir.join(ANCESTORS_FILE);
+    match std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+        Ok(ancestors) => ancestors,
+        Err(error) => {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, path = %path.display(), "failed to read the lineage of the restored state");
+            }
+            Vec::new()
+        }
+    }
+}
+
+/// Treats a backup of another cluster id that this user may not read as absent: unrelated clusters may share a store.
+pub(crate) fn unless_foreign<T>(
+    result: Result<T, DepotError>,
+    (own, other): (&History, &History),
+) -> Result<Option<T>, DepotError> {
+    match result {
+        Err(DepotError::Permission(_)) if own.cluster_id() != other.cluster_id() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,193 @@
+//! Erasure and retention across the backups of restored, rehearsed and unrelated clusters in one store.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use cluster::backup::Position;
+
+use super::*;
+use crate::erasure::{erase, erasures, Erasure};
+use crate::retention::tidy;
+use crate::settings::DepotSettings;
+use crate::testing::Flaky;
+
+const HOUR_MS: u64 = 3600 * 1000;
+
+fn hours_ago(hours: u64) -> Timestamp {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
+    Timestamp(u64::try_from(now).unwrap() - hours * HOUR_MS)
+}
+
+fn device() -> DeviceKey {
+    DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp-1").unwrap())
+}
+
+/// The backup of a cluster that ran between two times, in hours before now. Without `keep_hours` it has no manifest.
+async fn backup(
+    depot: &Depot,
+    name: &str,
+    ancestors: &[&str],
+    (from, to): (u64, u64),
+    keep_hours: Option<u64>,
+) -> Lineage {
+    let history = History::named(name);
+    let lineage = Lineage {
+        started: hours_ago(from),
+        ancestors: ancestors.iter().map(ToString::to_string).collect(),
+    };
+    let term = 1 + ancestors.len() as u64 * RESTORED_TERM_MIN;
+    let base = BaseName {
+        shard: ShardId::CATALOG,
+        position: Position { term, index: 1 },
+        at: lineage.started,
+    };
+    depot.put(&history.base(&base), vec!["rows".into()]).await.unwrap();
+    let progress = Reached {
+        written: hours_ago(to),
+        ..Reached::default()
+    };
+    depot.put_json(&history.reached(1), &progress).await.unwrap();
+    let Some(keep_hours) = keep_hours else {
+        return Lineage::default();
+    };
+    let manifest = Manifest {
+        keep_seconds: keep_hours * 3600,
+        lineage: lineage.clone(),
+        ..Manifest::default()
+    };
+    depot.put_json(&history.manifest(), &manifest).await.unwrap();
+    lineage
+}
+
+async fn is_erased_in(depot: &Depot, name: &str) -> bool {
+    let found = erasures(depot, &History::named(name)).await.unwrap();
+    found.erased_at(&device()).is_some()
+}
+
+#[tokio::test]
+async fn an_erasure_covers_the_backups_that_its_cluster_has_replaced() {
+    let original = "plant-0000000a";
+    for (what, name, ancestors, original_ran_until, keep, covered) in [
+        (
+            "restored under another id",
+            "new-0000000b",
+            &[original][..],
+            60,
+            Some(1),
+            true,
+        ),
+        (
+            "restored twice",
+            "new-0000000b",
+            &["gone-0000000c", original],
+            60,
+            Some(1),
+            true,
+        ),
+        (
+            "original stopped later, days ago",
+            "new-0000000b",
+            &[original],
+            30,
+            Some(1),
+            true,
+        ),
+        ("rehearsal", "plant-0000000b", &[original], 0, Some(1), false),
+        ("unrelated, same id", "plant-0000000b", &[], 60, Some(1), false),
+        (
+            "restored without a manifest",
+            "plant-0000000b",
+            &[original],
+            60,
+            None,
+            true,
+        ),
+        (
+            "rehearsal without a manifest",
+            "plant-0000000b",
+            &[original],
+            0,
+            None,
+            false,
+        ),
+        ("unrelated without a manifest", "plant-0000000b", &[], 60, None, false),
+    ] {
+        let depot = Arc::new(Flaky::default()).depot();
+        backup(&depot, original, &[], (100, original_ran_until), keep).await;
+        let erasure = Erasure {
+            device: device(),
+            at: hours_ago(1),
+            lineage: backup(&depot, name, ancestors, (50, 0), keep).await,
+        };
+        erase(&depot, &History::named(name), &erasure).await.unwrap();
+        assert!(is_erased_in(&depot, name).await, "{what}");
+        assert_eq!(is_erased_in(&depot, original).await, covered, "{what}");
+    }
+}
+
+#[tokio::test]
+async fn an_erasure_survives_a_damaged_record_or_manifest() {
+    let (original, restored) = ("plant-0000000a", History::named("new-0000000b"));
+    for damages_record in [true, false] {
+        let depot = Arc::new(Flaky::default()).depot();
+        backup(&depot, original, &[], (100, 60), Some(1)).await;
+        let erasure = Erasure {
+            device: device(),
+            at: hours_ago(1),
+            lineage: backup(&depot, &restored.folder, &[original], (50, 0), Some(1)).await,
+        };
+        erase(&depot, &restored, &erasure).await.unwrap();
+        let object = match damages_record {
+            true => format!("{}/{}", restored.erased_all(), erasure.file()),
+            false => restored.manifest(),
+        };
+        depot.put(&object, Vec::new()).await.unwrap();
+        assert!(is_erased_in(&depot, original).await, "{object}");
+    }
+}
+
+fn set_modified(path: &Path, time: SystemTime) {
+    match path.read_dir() {
+        Ok(entries) => entries.for_each(|entry| set_modified(&entry.unwrap().path(), time)),
+        Err(_) => std::fs::File::open(path).unwrap().set_modified(time).unwrap(),
+    }
+}
+
+#[tokio::test]
+async fn only_related_backups_expire_and_not_before_their_own_retention_period() {
+    let original = "plant-0000000a";
+    for (what, ancestors, keep_hours, expires) in [
+        ("ancestor", &[original][..], Some(24), true),
+        ("ancestor with a longer period", &[original], Some(100), false),
+        ("ancestor without a manifest", &[original], None, false),
+        ("unrelated, same id", &[], Some(1), false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = DepotSettings {
+            place: dir.path().display().to_string(),
+            ..DepotSettings::default()
+        };
+        let depot = Depot::open(&settings).unwrap();
+        backup(&depot, original, &[], (100, 60), keep_hours).await;
+        set_modified(dir.path(), UNIX_EPOCH + Duration::from_millis(hours_ago(60).0));
+        let current = History::named("plant-0000000b");
+        backup(&depot, &current.folder, ancestors, (50, 0), Some(1)).await;
+        tidy(&depot, &current, Duration::from_secs(3600), hours_ago(0))
+            .await
+            .unwrap();
+        assert_eq!(depot.list(original).await.unwrap().is_empty(), expires, "{what}");
+    }
+}
+
+#[test]
+fn a_restore_records_its_source_and_the_ancestors_of_the_source() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(read_ancestors(dir.path()).is_empty());
+    let of_source = Lineage {
+        ancestors: vec!["first".to_owned()],
+        ..Lineage::default()
+    };
+    write_ancestors(dir.path(), &History::named("second"), &of_source).unwrap();
+    assert_eq!(read_ancestors(dir.path()), ["second", "first"]);
+}
