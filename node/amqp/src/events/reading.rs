@@ -345,7 +345,7 @@ async fn begin(backend: &dyn Backend, mut reading: Reading) -> Result<Reading, E
             return Err(Error::new("com.microsoft:argument-error", why));
         }
         // A time may lie in the future, so the first read resolves it.
-        FeedFrom::Number(_) | FeedFrom::Time(_) => {}
+        FeedFrom::Number(_) | FeedFrom::Time(_) | FeedFrom::Backlog(_) => {}
         // What comes from the attach on counts, also before the first read.
         FeedFrom::End | FeedFrom::Oldest => reading.from = FeedFrom::Number(page.from),
     }
