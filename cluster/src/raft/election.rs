@@ -1,6 +1,6 @@
 //! Keeps two voters from starting an election in the same term, and tracks when the leader was last heard.
 //!
-//! A pre-vote binds nobody, so two voters whose pre-votes cross both win theirs and then split the vote. The longer
+//! A pre-vote is not binding, so two voters whose pre-votes cross both win theirs and then split the vote. The longer
 //! the round trip, the likelier that is. So a voter that grants a pre-vote to a better candidate ignores the grants
 //! for its own for a moment. It does so once per term: the better candidate may reach no majority.
 
@@ -96,7 +96,10 @@ mod tests {
         state.give_way(5, at(1));
         assert!(state.gives_way(at(0)) && !state.gives_way(at(1)));
         state.give_way(5, at(3));
-        assert!(!state.gives_way(at(2)), "a candidate that cannot win blocks nobody");
+        assert!(
+            !state.gives_way(at(2)),
+            "a candidate that cannot win must not block the others"
+        );
         state.give_way(6, at(3));
         assert!(state.gives_way(at(2)));
     }

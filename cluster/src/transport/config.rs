@@ -31,6 +31,8 @@ pub const PING_AFTER_MS: u64 = 500;
 pub const MEASURE_EVERY_MS: u64 = 1_000;
 /// A longer round trip is taken for this one: it bounds every timeout that adapts.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// On the Control class, a relay is looked for after this long without hearing anything.
+pub const SUSPECT_AFTER_MS: u64 = 1_500;
 /// On the Control class, a peer is lost after this long without hearing anything.
 pub const SILENCE_MS_MAX: u64 = 3_000;
 /// How often the times above are looked at.

@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 
 use super::config::{
     BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_TIMEOUT, KEEP_ALIVE_TICK, MEASURE_EVERY_MS, PING_AFTER_MS, SECOND_LOOK,
-    SILENCE_MS_MAX,
+    SILENCE_MS_MAX, SUSPECT_AFTER_MS,
 };
 use super::connector::ByteStream;
 use super::counters::{add, count};
@@ -282,7 +282,9 @@ async fn connection(
             std::future::pending::<()>().await;
         }
         silence(clock, &heard_ms, || {
-            if pings.start(clock.monotonic_ms(), link.unsent_ms() >= PING_AFTER_MS) {
+            let now_ms = clock.monotonic_ms();
+            peer.set_suspect(now_ms.saturating_sub(heard_ms.load(Relaxed)) > SUSPECT_AFTER_MS);
+            if pings.start(now_ms, link.unsent_ms() >= PING_AFTER_MS) {
                 // A full queue is being written: the peer hears from us anyway.
                 let _ = link.notify(0, Role::Ping, &[]);
             }
@@ -324,7 +326,7 @@ impl Pings {
     fn start(&self, now_ms: u64, is_idle: bool) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.sent_ms.load(Relaxed));
         let is_due = match self.is_outstanding.load(Relaxed) {
-            true => elapsed_ms >= SILENCE_MS_MAX / 2,
+            true => elapsed_ms >= SUSPECT_AFTER_MS,
             false => is_idle || elapsed_ms >= MEASURE_EVERY_MS,
         };
         if is_due {

@@ -1,7 +1,7 @@
 //! What is kept per peer: a link for each class, when it was last heard, which run of it is connected, the
 //! round-trip time, and the relay route.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -29,8 +29,10 @@ pub struct Peer {
     boot: Mutex<Option<u64>>,
     /// When the direct Control connection was made.
     connected_ms: AtomicU64,
-    /// Notified when that connection ends.
-    pub disconnected: Notify,
+    /// Nothing has arrived on that connection lately.
+    is_suspect: AtomicBool,
+    /// Notified when that connection ends or becomes suspect.
+    pub degraded: Notify,
     route: Mutex<Option<Route>>,
     round_trip_ms: AtomicU64,
     /// One more than the clock's milliseconds; 0 for never.
@@ -54,7 +56,8 @@ impl Peer {
             links,
             boot: Mutex::new(None),
             connected_ms: AtomicU64::new(0),
-            disconnected: Notify::new(),
+            is_suspect: AtomicBool::new(false),
+            degraded: Notify::new(),
             route: Mutex::new(None),
             round_trip_ms: AtomicU64::new(0),
             heard: AtomicU64::new(0),
@@ -72,12 +75,25 @@ impl Peer {
 
     pub fn set_connected(&self, boot: u64, now_ms: u64) {
         self.connected_ms.store(now_ms, Relaxed);
+        self.set_suspect(false);
         *self.boot.lock().unwrap_or_else(PoisonError::into_inner) = Some(boot);
     }
 
     pub fn set_disconnected(&self) {
         *self.boot.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.disconnected.notify_one();
+        self.degraded.notify_one();
+    }
+
+    pub fn set_suspect(&self, is_suspect: bool) {
+        self.is_suspect.store(is_suspect, Relaxed);
+        if is_suspect {
+            self.degraded.notify_one();
+        }
+    }
+
+    /// Whether the direct Control connection is up and not suspect.
+    pub fn has_healthy_link(&self) -> bool {
+        self.boot().is_some() && !self.is_suspect.load(Relaxed)
     }
 
     /// The age of the direct Control connection; 0 without one.

@@ -221,8 +221,8 @@ impl RouteFinder {
         for round in 0.. {
             match self.peer.route() {
                 Some(route) => self.check(route).await,
-                None if self.peer.boot().is_some() => {
-                    self.peer.disconnected.notified().await;
+                None if self.peer.has_healthy_link() => {
+                    self.peer.degraded.notified().await;
                     continue;
                 }
                 None if self.shared.config.level.get() >= Level::RELAY => self.search(round).await,
@@ -241,9 +241,11 @@ impl RouteFinder {
         while let Some(found) = probes.next().await {
             let Some(route) = found else { continue };
             tokio::time::sleep(DIRECT_GRACE).await;
-            if self.peer.boot().is_none() {
+            if !self.peer.has_healthy_link() {
                 warn!(peer = self.peer.id, via = route.via, "direct link is down, relaying");
                 self.peer.set_route(Some(route));
+                // Requests that wait on a silent connection fail now, and their callers can repeat them.
+                self.peer.is_dead();
                 self.shared
                     .report(self.peer.id, PeerEvent::Connected { boot: route.boot });
             }

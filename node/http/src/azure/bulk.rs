@@ -85,7 +85,7 @@ async fn apply_all(context: &Context, all: Vec<One>) -> Vec<Value> {
     }
     let mut errors = BTreeMap::new();
     while !devices.is_empty() {
-        // Concurrent creations could exceed the quota together. With no room at all, each one is refused.
+        // Concurrent creations could exceed the quota together. If the quota is used up, each one is refused.
         let room = device_room(context).await.filter(|room| *room > 0).unwrap_or(u64::MAX);
         let mut creations = 0;
         let fitting = devices.iter().take_while(|entries| {

@@ -344,6 +344,21 @@ async fn many_devices_come_in_one_request() {
         .refused(404, "DeviceNotFound");
 }
 
+/// One after the other, the commits would take far longer than the request's deadline.
+#[actix_web::test]
+async fn a_full_bulk_request_succeeds_with_slow_commits() {
+    let hub = owner().await;
+    for _ in 0..200 {
+        hub.0
+            .fake
+            .trouble(super::fake::Trouble::Late(Duration::from_millis(300)));
+    }
+    let device = |number| json!({"id": format!("pump-{number}"), "tags": {"site": "north"}});
+    let all = Value::Array((0..100).map(device).collect());
+    let done = hub.ask("POST", "/devices", &all).await.expect(200).json();
+    assert_eq!(done["isSuccessful"], true);
+}
+
 #[actix_web::test]
 async fn a_device_of_many_is_created_with_its_twin() {
     let hub = owner().await;
