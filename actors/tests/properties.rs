@@ -473,7 +473,7 @@ kinds! {
     MessageQueued, MessageSent, MessageEnded, DeadLetterDropped, DeadLetterReplayed,
     FeedbackTrimmed, MessagesNudged, CredentialsChanged, Audited, Enrolled,
     BatchRecorded, PacketRepeated, ShareChanged, SettingsHeld,
-    RuleMoved, AlarmChanged, NoticesSettled,
+    RuleMoved, AlarmChanged, NoticesSettled, Rejections,
 }
 
 /// The properties above are worth as much as what the stories reach.

@@ -197,6 +197,7 @@ impl DiskGuard {
                     | Command::SettleMessages { .. }
                     | Command::PurgeMessages { .. }
                     | Command::DropDeadLetters { .. }
+                    | Command::Rejections(actors::device::RejectionCommand::Read)
                     | Command::TendMessages
                     | Command::ReadCredentials
                     | Command::SetCredentials { .. }

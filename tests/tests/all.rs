@@ -28,6 +28,7 @@ mod client_paho;
 mod client_peer;
 mod client_raw;
 mod client_readers;
+mod client_rejections;
 mod client_routes;
 mod client_tls;
 mod deploy_files;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials::{Credentials, CredentialsKind};
 use super::jobs::{JobId, Shares, Why};
 use super::messages::{DeadLetter, Queued};
+use super::rejections::{RejectionCommand, Rejections};
 use super::twin::told_section;
 use super::window::{stands_for, Windows};
 use super::{Command, DeviceState, Enrolled, Event, Fence, Origin, Refusal, Section, Status, Subscription, Telemetry};
@@ -78,6 +79,8 @@ pub enum Answer {
     Shares(Box<Shares>),
     /// Methods that are to be called now, each once, for these jobs.
     Calls(Vec<JobId>),
+    /// The list as it was before the command.
+    Rejections(Box<Rejections>),
 }
 
 /// The head of a device's queue, for people.
@@ -232,6 +235,8 @@ pub fn answer(id: &DeviceId, before: &DeviceState, after: &DeviceState, command:
                 count: left(command, events),
             }
         }
+        Command::Rejections(RejectionCommand::Record(..)) => Answer::Done,
+        Command::Rejections(_) => Answer::Rejections(before.rejections.clone().unwrap_or_default()),
         Command::ReadShares => Answer::Shares(Box::new(after.shares().clone())),
         Command::Share(_) => Answer::Calls(
             events

@@ -96,6 +96,10 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             require(state.registration.is_some(), "the device is not registered")?;
             state.shares.get_or_insert_default().held.clone_from(held);
         }
+        Event::Rejections(event) => {
+            require(state.registration.is_some(), "the device is not registered")?;
+            state.rejections.get_or_insert_default().apply(event, at);
+        }
         Event::RuleMoved(moved) => change_rules(state, |tracks| tracks.apply(moved)),
         Event::AlarmChanged(changed) => change_rules(state, |tracks| tracks.apply_alarm(changed)),
         Event::NoticesSettled(settled) => change_rules(state, |tracks| tracks.settle(settled, at)),
@@ -226,6 +230,7 @@ fn forget_belongings(state: &mut DeviceState) {
     state.telemetry = TelemetryHead::default();
     state.windows = Windows::default();
     state.messages = None;
+    state.rejections = None;
     if let Some(shares) = &mut state.shares {
         shares.held.clear();
     }

@@ -83,6 +83,11 @@ fn tell(state: &DeviceState, event: &Event, before: &mut Map<String, Value>, aft
             push(before, "dead", json!(number));
             push(after, "queued", json!(new_number));
         }
+        Event::Rejections(super::RejectionEvent::Cleared) => {
+            let total = state.rejections.as_deref().map(|list| list.total);
+            before.insert("rejected_messages".into(), json!(total));
+            after.insert("rejected_messages".into(), json!(0));
+        }
         Event::AlarmChanged(changed) => {
             let told = json!({ "rule": changed.rule, "change": changed.change.name() });
             push(after, "alarms", told);

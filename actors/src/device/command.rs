@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials::{Credentials, Proof};
 use super::jobs::{ShareAsk, Standing};
 use super::messages::{Message, Settlement};
+use super::rejections::RejectionCommand;
 use super::wrapped::KeyCare;
 use super::Status;
 use crate::audit::{unnested, By, Keep};
@@ -153,6 +154,8 @@ pub enum Command {
     /// Removes the tombstone of a deleted device, unless it is still needed. From
     /// [`crate::level::Level::TOMBSTONE_PURGE`] on.
     PurgeTombstone,
+    /// From [`crate::level::Level::REJECTIONS`] on.
+    Rejections(RejectionCommand),
 }
 
 impl Command {
@@ -168,7 +171,12 @@ impl Command {
     pub fn only_reads(&self) -> bool {
         matches!(
             self,
-            Self::ReadDevice | Self::ReadTwin | Self::ReadMessages | Self::ReadCredentials | Self::ReadShares
+            Self::ReadDevice
+                | Self::ReadTwin
+                | Self::ReadMessages
+                | Self::ReadCredentials
+                | Self::ReadShares
+                | Self::Rejections(RejectionCommand::Read)
         )
     }
 }

@@ -117,6 +117,7 @@ impl DecisionContext<'_> {
                 }
                 Ok(events)
             }
+            Command::Rejections(command) => super::rejections::decide(self.state, command),
             Command::Share(ask) => self.answer_share(ask),
             Command::Rules(ask) => rules::decide(ask, (self.key, self.state), self.policy, self.now),
             Command::PurgeTombstone => {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials::{Credentials, Proven};
 use super::jobs::{Held, Share};
 use super::messages::{Message, Outcome};
+use super::rejections::RejectionEvent;
 use super::{CloseCause, Refusal, Section, Status, Subscription, Telemetry, VersionFloor, Will};
 use crate::audit::Audited;
 use crate::id::{DeviceId, Gateway};
@@ -147,6 +148,8 @@ pub enum Event {
     TombstonePurged,
     /// A device without rows starts at the counters of purged devices.
     VersionsInherited(Box<VersionFloor>),
+    /// From [`crate::level::Level::REJECTIONS`] on.
+    Rejections(RejectionEvent),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

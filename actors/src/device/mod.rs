@@ -13,6 +13,7 @@ mod event;
 pub mod jobs;
 mod messages;
 mod refusal;
+mod rejections;
 mod restored;
 mod state;
 mod tombstone;
@@ -40,6 +41,9 @@ pub(crate) use jobs::Settings;
 pub use jobs::{place_of, JobId, Share, ShareAsk, ShareState, Shares, Standing, Why};
 pub use messages::{check_message, DeadLetter, Message, Messages, Outcome, Queued, Settlement, PACKET_IDS, PUSHED_MAX};
 pub use refusal::Refusal;
+pub use rejections::{
+    PublishPosition, RejectedMessage, RejectionCommand, RejectionEvent, Rejections, REJECTED_BYTES_MAX, REJECTIONS_MAX,
+};
 pub use restored::{after_restore, next_era, TWIN_VERSIONS_SKIPPED};
 pub use state::{
     DeviceState, Due, Enrolled, Registration, SectionState, Session, Status, TelemetryHead, Twin, REFUSALS_KEPT,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials::{Credentials, Proven};
 use super::jobs::Shares;
 use super::messages::Messages;
+use super::rejections::Rejections;
 use super::window::Windows;
 use super::{Refusal, Section, Subscription, Will};
 use crate::id::{DeviceId, Gateway};
@@ -33,6 +34,9 @@ pub struct DeviceState {
     /// What rules remember of it, if any does. Likewise.
     #[serde(skip)]
     pub rules: Option<Box<Tracks>>,
+    /// Once a message of the device was rejected. Likewise.
+    #[serde(skip)]
+    pub rejections: Option<Box<Rejections>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

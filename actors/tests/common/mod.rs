@@ -424,6 +424,11 @@ fn core_command() -> impl Strategy<Value = Command> {
         1 => "[a-d]".prop_map(|group| Command::NoteEnrollment { group }),
         3 => share_ask().prop_map(Command::Share),
         1 => rule_ask().prop_map(Command::Rules),
+        2 => (number(), number()).prop_map(|(generation, number)| {
+            let position = actors::device::PublishPosition { generation, number };
+            Command::Rejections(actors::device::RejectionCommand::Record(position, Box::default()))
+        }),
+        1 => Just(Command::Rejections(actors::device::RejectionCommand::Clear)),
         1 => Just(Command::ReadCredentials),
         1 => Just(Command::ReadDevice),
         5 => open,

@@ -231,6 +231,10 @@ fn change(
             .rules
             .as_deref()
             .and_then(|tracks| tracks.gives_way_to(event));
+        held.has_new_rejections |= match event {
+            Event::DeviceDeleted => held.state.rejections.is_some(),
+            event => matches!(event, Event::Rejections(_)),
+        };
         if let Err(reason) = apply(&mut held.state, event, item.at) {
             // Every replica sees the same event and the same state, and does the same.
             tracing::error!(device = %item.key, index = at.index, %reason, "device quarantined");

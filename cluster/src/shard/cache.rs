@@ -31,6 +31,8 @@ pub struct Held {
     pub pack: OpenPack,
     /// What rules remember has changed, and its row has not.
     pub has_new_tracks: bool,
+    /// The same for its rejected messages.
+    pub has_new_rejections: bool,
     changed: bool,
     size: Size,
 }
@@ -86,6 +88,7 @@ impl Held {
             + documents.iter().sum::<usize>()
             + size_of_val(&*messages.queue)
             + size_of_val(&*messages.dead)
+            + self.state.rejections.as_deref().map_or(0, |list| list.heap_bytes())
             + self.state.rules.as_deref().map_or(0, Tracks::heap_bytes);
         self.size = Size::new(core, beside);
     }
@@ -198,6 +201,9 @@ impl StateCache {
             held.pack.close(&key, rows);
             if std::mem::take(&mut held.has_new_tracks) {
                 alarms::write_tracks(&held.state, &key, rows);
+            }
+            if std::mem::take(&mut held.has_new_rejections) {
+                rows::write_rejections(&held.state, &key, rows);
             }
             held.changed = false;
         }

@@ -30,6 +30,15 @@ pub fn encode_core(state: &mut DeviceState) -> Vec<u8> {
     bytes
 }
 
+/// Writes the list of rejected messages, or deletes it with its device.
+pub fn write_rejections(state: &DeviceState, key: &DeviceKey, rows: &mut Rows<'_>) {
+    let row = rows.space.rejections(key);
+    match &state.rejections {
+        Some(list) => rows.put(row, codec::encode(list)),
+        None => rows.delete(row),
+    }
+}
+
 pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
@@ -74,6 +83,9 @@ pub fn load(from: &(impl Get + ?Sized), space: Space, key: &DeviceKey) -> io::Re
     }
     if let Some(bytes) = from.get(&space.shares(key))? {
         state.shares = Some(codec::decode(&bytes).map_err(invalid)?);
+    }
+    if let Some(bytes) = from.get(&space.rejections(key))? {
+        state.rejections = Some(codec::decode(&bytes).map_err(invalid)?);
     }
     if let Some(bytes) = from.get(&space.rules(key))? {
         state.rules = Some(codec::decode(&bytes).map_err(invalid)?);

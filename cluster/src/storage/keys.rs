@@ -19,6 +19,7 @@
 //!      'l'  tenant u32 | topic u8 | number u64                records of a feed, those before this number
 //!      'i'  tenant u32 | topic u8 | number u64                what is in that row
 //!      'r'  tenant u32 | device id                            what rules remember of a device
+//!      'z'  tenant u32 | device id                            its most recent rejected messages
 //!      'o'  tenant u32 | device id | 0 | rule                 an open alarm
 //!      'e'  tenant u32 | device id | 0 | rule | 0 | number u64  one that has ended
 //!      'g'  node u64 | boot u64 | tenant u32 | device id      whose connection a gateway holds
@@ -53,6 +54,7 @@ const FEED_HEAD: u8 = b'n';
 const FEED_RECORDS: u8 = b'l';
 const FEED_NOTE: u8 = b'i';
 const RULES: u8 = b'r';
+const REJECTIONS: u8 = b'z';
 const ALARM: u8 = b'o';
 const ENDED_ALARM: u8 = b'e';
 
@@ -184,6 +186,11 @@ impl Space {
             range.from.push(0);
         }
         range
+    }
+
+    /// The most recent rejected messages of a device.
+    pub fn rejections(self, device: &DeviceKey) -> Vec<u8> {
+        self.of_device(REJECTIONS, device)
     }
 
     /// What rules remember of a device.

@@ -4,6 +4,7 @@ mod follow;
 mod invoke;
 mod keys;
 mod list;
+mod rejected;
 mod series;
 mod target;
 mod watch;
@@ -159,6 +160,8 @@ pub enum DeviceCommand {
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
     },
+    /// List the messages of a device that were permanently rejected
+    Rejected(rejected::RejectedArgs),
     /// Show stored numbers as averages and extremes over time
     Series(series::SeriesOf),
     /// Queue a message for a device, whether it is connected or not
@@ -261,6 +264,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), Failure> 
             let page = list(&one.target, &device_path(&one.id, "/telemetry"), &times, wanted).await?;
             show_telemetry(output, &page);
         }
+        DeviceCommand::Rejected(rejected) => rejected.run(output).await?,
         DeviceCommand::Series(series) => series.run(format).await?,
         DeviceCommand::Send(send) => messages::send(send, output).await?,
         DeviceCommand::Messages(queue) => messages::queue(queue, output).await?,

@@ -100,6 +100,7 @@ const PROSE: &[(&str, &str)] = &[
     ("delivery list", "Notices that wait for their destination, and those that nobody took for three days or that were refused for good."),
     ("delivery replay", "Tries a dead notice again, for as long as a new one."),
     ("configuration explain", "For each setting that a configuration holds: its value, the configuration it comes from, and those that it hides."),
+    ("device rejected", "Lists the last 32 messages that were not stored because of their topic, size or content, with the reason and the start of the payload. MQTT 3.1.1 cannot report a rejection, so such a device received a normal PUBACK."),
     ("device telemetry", "Prints stored messages in the order of their seq, which has no gaps. Bodies that are JSON are shown as JSON, others as base64."),
 ];
 

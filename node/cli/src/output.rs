@@ -73,6 +73,7 @@ pub fn table(header: &[&str], rows: Vec<Vec<String>>) {
 
 fn drawn(header: &[&str], mut rows: Vec<Vec<String>>, width: Option<u16>) -> String {
     for cell in rows.iter_mut().flatten() {
+        escape_controls(cell);
         if let Some((end, _)) = cell.char_indices().nth(CELL_CHARS_MAX) {
             cell.truncate(end);
             cell.push('…');
@@ -85,6 +86,18 @@ fn drawn(header: &[&str], mut rows: Vec<Vec<String>>, width: Option<u16>) -> Str
     table.add_rows(rows);
     table.set_width(width.or(table.width()).unwrap_or(WIDTH));
     table.to_string()
+}
+
+/// Cells hold text from devices, which must not move the cursor or change the terminal.
+fn escape_controls(cell: &mut String) {
+    let is_unsafe = |c: char| c.is_control() && c != '\n';
+    if cell.contains(is_unsafe) {
+        let escaped = |c: char| match is_unsafe(c) {
+            true => c.escape_default().to_string(),
+            false => c.to_string(),
+        };
+        *cell = cell.chars().map(escaped).collect();
+    }
 }
 
 /// As [`table`], where cells may hold whole sentences: folded also where there is no terminal to tell a width.

@@ -214,6 +214,7 @@ impl Context {
             | Command::PurgeMessages { .. }
             | Command::ReplayMessage { .. }
             | Command::DropDeadLetters { .. }
+            | Command::Rejections(actors::device::RejectionCommand::Clear)
             | Command::Rules(_) => Command::Audited {
                 by: Box::new(self.by()),
                 command: Box::new(command),

@@ -47,6 +47,7 @@ mod policies;
 mod probes;
 pub mod problem;
 mod query;
+mod rejections;
 mod respond;
 mod restore;
 mod rewound;

@@ -16,8 +16,8 @@ use super::problem::{Kind, Problem};
 use super::{
     alarms, artifacts, audit, azure, backups, cluster, configurations, console, copies, credentials, deliveries,
     devices, dps, drills, enrollments, events, feeds, forwards, history, ingest, jobs, leases, membership, messages,
-    methods, node, policies, probes, query, restore, rewrap, rules, series, session, telemetry, tenants, tokens,
-    trials, twin,
+    methods, node, policies, probes, query, rejections, restore, rewrap, rules, series, session, telemetry, tenants,
+    tokens, trials, twin,
 };
 
 macro_rules! resources {
@@ -91,6 +91,10 @@ resources! { ApiPaths describes API, api, "/api",
     }
     "/v1/devices/{id}/credentials/rotate" { post Token(CredentialsManage) => credentials::rotate }
     "/v1/devices/{id}/methods/{name}" { post Token(MethodsInvoke) => methods::post }
+    "/v1/devices/{id}/rejected" {
+        get Token(DevicesRead) => rejections::list,
+        delete Token(MessagesWrite) => rejections::clear
+    }
     "/v1/devices/{id}/messages" {
         get Token(DevicesRead) => messages::list,
         post Token(Operation::SendMessage.permission()) => messages::send,

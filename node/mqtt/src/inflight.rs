@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::num::NonZeroU16;
 use std::time::{Duration, Instant};
 
-use actors::device::{Command, Fence, Refusal, Subscription};
+use actors::device::{Command, Fence, Refusal, RejectedMessage, Subscription};
 use actors::ports::{CallError, CallResult};
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason};
 
@@ -34,6 +34,10 @@ pub enum After {
     Unmark(String),
     /// The client was away, and its desired properties have changed.
     Desired,
+    /// A publish that is recorded before the answer if it is rejected.
+    Sampled(Box<(After, RejectedMessage)>),
+    /// The answer to a rejected publish, due once its record is committed.
+    Recorded(Box<(After, Outcome)>),
     /// A QoS 0 publish.
     Nothing,
     PubAck {
@@ -67,6 +71,8 @@ impl After {
     fn publish_id(&self) -> Option<NonZeroU16> {
         match self {
             After::PubAck { packet_id } => Some(*packet_id),
+            After::Sampled(sampled) => sampled.0.publish_id(),
+            After::Recorded(recorded) => recorded.0.publish_id(),
             After::TwinReported { packet_id, .. } | After::TwinRead { packet_id, .. } => *packet_id,
             _ => None,
         }
@@ -397,6 +403,7 @@ impl InFlight {
 
     /// The front entry, once it is answered.
     pub fn pop_finished(&mut self) -> Option<Finished> {
+        self.record_front_rejection();
         if !self.has_finished() {
             return None;
         }
@@ -441,5 +448,6 @@ impl InFlight {
 }
 
 mod elsewhere;
+pub mod rejections;
 #[cfg(test)]
 mod tests;

@@ -37,6 +37,7 @@ mod readers;
 mod reasons;
 mod registrant;
 mod registry;
+mod rejection;
 mod response;
 mod session;
 mod shared;

@@ -3,6 +3,7 @@
 
 use std::num::NonZeroU16;
 
+use actors::device::{RejectedMessage, REJECTED_BYTES_MAX};
 use bytes::Buf;
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::PublishAckReason;
@@ -10,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connection::Connection;
 use super::reasons::{End, Violation};
+use super::rejection::sample;
 use super::socket::Front;
 
 /// Bytes of a packet that is read past; a larger one ends the connection.
@@ -21,6 +23,8 @@ pub(super) struct Oversized {
     /// Without its payload.
     publish: Publish,
     left: usize,
+    payload_bytes: usize,
+    payload_start: Vec<u8>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -39,16 +43,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 remaining,
                 ..
             } if first >> 4 == PUBLISH && remaining <= PASSED_BYTES_MAX => {
-                let begun = head(first, &self.socket.input[header..]);
-                begun.map(|begun| begun.map(|publish| (publish, header + remaining as usize)))
+                let begun = head(first, &self.socket.input[header..], self.protocol.is_v5());
+                begun.map(|begun| {
+                    begun.map(|(publish, head_bytes)| Oversized {
+                        publish,
+                        left: header + remaining as usize,
+                        payload_bytes: (remaining as usize).saturating_sub(head_bytes),
+                        payload_start: Vec::new(),
+                    })
+                })
             }
             _ => too_large,
         };
         let begun = begun.map_err(|violation| self.offence(violation))?;
-        let Some((publish, left)) = begun else {
+        let Some(oversized) = begun else {
             return Ok(false);
         };
-        self.oversized = Some(Box::new(Oversized { publish, left }));
+        self.oversized = Some(Box::new(oversized));
         self.drop_oversized();
         Ok(true)
     }
@@ -59,18 +70,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return;
         };
         let there = oversized.left.min(self.socket.input.len());
+        let before_payload = oversized.left.saturating_sub(oversized.payload_bytes).min(there);
+        let wanted = REJECTED_BYTES_MAX - oversized.payload_start.len();
+        let payload = &self.socket.input[before_payload..there];
+        oversized.payload_start.extend(payload.iter().take(wanted));
         self.socket.input.advance(there);
         oversized.left -= there;
         if oversized.left == 0 {
             if let Some(oversized) = self.oversized.take() {
-                self.refuse(&oversized.publish, PublishAckReason::QuotaExceeded, "packet_too_large");
+                let (publish, why) = (&oversized.publish, "packet_too_large");
+                let message = RejectedMessage {
+                    payload_bytes: oversized.payload_bytes as u64,
+                    payload_start: oversized.payload_start,
+                    ..sample(publish).because(why, &self.explain(why))
+                };
+                self.reject(publish, (PublishAckReason::QuotaExceeded, why), message);
             }
         }
     }
 }
 
-/// What a publish says before its payload; `None`: not all of that is here.
-fn head(first: u8, body: &[u8]) -> Result<Option<Publish>, Violation> {
+/// Topic and packet id of a publish, and the offset of its payload in `body`; `None`: more bytes are needed.
+fn head(first: u8, body: &[u8], has_properties: bool) -> Result<Option<(Publish, usize)>, Violation> {
     let qos = match first >> 1 & 3 {
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
@@ -88,7 +109,14 @@ fn head(first: u8, body: &[u8]) -> Result<Option<Publish>, Violation> {
         QoS::AtLeastOnce => Some(NonZeroU16::new(u16::from_be_bytes([id[0], id[1]])).ok_or(Violation::Malformed)?),
         _ => None,
     };
-    Ok(Some(Publish {
+    let mut offset = 2 + length + if packet_id.is_some() { 2 } else { 0 };
+    if has_properties {
+        let Some(bytes) = properties_bytes(&body[offset..])? else {
+            return Ok(None);
+        };
+        offset += bytes;
+    }
+    let publish = Publish {
         dup: first & 8 > 0,
         retain: false,
         qos,
@@ -96,7 +124,23 @@ fn head(first: u8, body: &[u8]) -> Result<Option<Publish>, Violation> {
         packet_id,
         payload: bytes::Bytes::new(),
         properties: None,
-    }))
+    };
+    Ok(Some((publish, offset)))
+}
+
+/// The size of MQTT 5 properties with their length prefix; `None`: the prefix is incomplete.
+fn properties_bytes(bytes: &[u8]) -> Result<Option<usize>, Violation> {
+    let mut length = 0;
+    for (at, byte) in bytes.iter().take(4).enumerate() {
+        length |= usize::from(byte & 0x7f) << (7 * at);
+        if byte & 0x80 == 0 {
+            return Ok(Some(at + 1 + length));
+        }
+    }
+    match bytes.len() {
+        0..4 => Ok(None),
+        _ => Err(Violation::Malformed),
+    }
 }
 
 #[cfg(test)]
@@ -107,15 +151,20 @@ mod tests {
     fn a_publish_is_known_by_its_first_bytes() {
         let body = [0, 3, b'a', b'/', b'b', 0, 7, 1, 2, 3];
         for cut in 0..7 {
-            assert!(matches!(head(0x32, &body[..cut]), Ok(None)), "{cut}");
+            assert!(matches!(head(0x32, &body[..cut], false), Ok(None)), "{cut}");
         }
-        let publish = head(0x3a, &body).ok().flatten().expect("all of it is here");
+        let (publish, _) = head(0x3a, &body, false).ok().flatten().expect("all of it is here");
         assert_eq!(
             (&*publish.topic, publish.packet_id, publish.dup),
             ("a/b", NonZeroU16::new(7), true)
         );
-        assert!(matches!(head(0x30, &body), Ok(Some(Publish { packet_id: None, .. }))));
-        assert!(head(0x32, &[0, 1, b'a', 0, 0]).is_err(), "no packet id");
-        assert!(head(0x32, &[0, 1, 0xff, 0, 1]).is_err(), "no text");
+        assert!(matches!(
+            head(0x30, &body, false),
+            Ok(Some((Publish { packet_id: None, .. }, 5)))
+        ));
+        assert!(matches!(head(0x32, &body, true), Ok(Some((_, 9)))));
+        assert!(matches!(head(0x32, &body[..7], true), Ok(None)));
+        assert!(head(0x32, &[0, 1, b'a', 0, 0], false).is_err(), "no packet id");
+        assert!(head(0x32, &[0, 1, 0xff, 0, 1], false).is_err(), "no text");
     }
 }

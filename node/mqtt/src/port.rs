@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use actors::device::Command;
 use actors::id::{DeviceKey, Gateway, NodeId, ShardId, TenantId};
+use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
 use cluster::api::{MessagesTaken, TakeMessages};
 use cluster::catalog::{Access, Tenants};
@@ -27,6 +28,8 @@ pub trait Devices: Send + Sync + 'static {
     fn leadership_changes(&self) -> watch::Receiver<u64>;
     /// This run of this node, as sessions record it.
     fn gateway(&self) -> Gateway;
+    /// The cluster's feature level.
+    fn level(&self) -> Level;
     fn draining(&self) -> bool;
     /// Draining, and nothing is led here any more.
     fn drained(&self) -> bool;
@@ -90,6 +93,9 @@ impl Devices for cluster::Cluster {
     }
     fn gateway(&self) -> Gateway {
         cluster::Cluster::gateway(self)
+    }
+    fn level(&self) -> Level {
+        cluster::Cluster::level(self)
     }
     fn draining(&self) -> bool {
         cluster::Cluster::draining(self)

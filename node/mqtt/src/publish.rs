@@ -9,7 +9,7 @@ use actors::device::{check_telemetry, Command, Delivery, Origin, Refusal, Teleme
 use actors::ports::{CallResult, Reply};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
-use actors::wire::topic::{self, PublishTopic, TopicError};
+use actors::wire::topic::{PublishTopic, TopicError};
 use bytestring::ByteString;
 use cluster::quota::{messages_in, Counted};
 use rmqtt_codec::types::{Publish, QoS};
@@ -18,10 +18,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::child_requests::For;
 use super::connection::Connection;
+use super::inflight::rejections::is_unrecorded;
 use super::inflight::{After, Outcome};
 use super::metrics;
 use super::proto::Incoming;
 use super::reasons::{self, End, Violation};
+use super::rejection::sample;
 use super::session::{Room, OVERHEAD_BYTES};
 use super::twin::TOO_MANY;
 use super::waiting::Rest;
@@ -125,7 +127,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return self.refuse(&publish, PublishAckReason::TopicNameInvalid, "unknown_topic");
         };
         if let Err(refusal) = check_telemetry(&telemetry) {
-            return self.refuse(&publish, reasons::puback(&refusal), "telemetry_invalid");
+            let why = "telemetry_invalid";
+            let message = sample(&publish).because(why, &refusal.to_string());
+            return self.reject(&publish, (reasons::puback(&refusal), why), message);
         }
         if let Some(why) = self.shared.devices.refuses_telemetry() {
             return self.put_off(publish, why);
@@ -142,6 +146,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let after = publish
             .packet_id
             .map_or(After::Nothing, |packet_id| After::PubAck { packet_id });
+        // After the checks above, only a child can still reject telemetry without ending the connection.
+        let after = match device {
+            Some(_) => self.recording_if_rejected(after, &publish),
+            None => after,
+        };
         self.carry_out(device, after, digest, bytes, |fence| Command::RecordTelemetry {
             origin: Origin::Session { fence, delivery },
             telemetry,
@@ -205,23 +214,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Refuses a publish for good. In MQTT 3.1.1 it is acknowledged all the same: there is no other word, and a
-    /// client that gets none sends it again for ever, before everything else.
-    pub(super) fn refuse(&mut self, publish: &Publish, reason: PublishAckReason, why: &'static str) {
-        // Bridges do so by default, and mean no harm.
-        if !topic::is_bridge_state(&publish.topic) {
-            self.note_refused("MQTT PUBLISH", why, &publish.topic);
-        }
-        match publish.packet_id {
-            Some(packet_id) => {
-                self.inflight
-                    .push_local(After::PubAck { packet_id }, Outcome::Local(reason), self.now);
-                metrics::puback(why);
-            }
-            None => metrics::publish_dropped(why),
-        }
-    }
-
     /// Tells the client what came of the entry whose turn it is.
     pub(super) fn answer(&mut self, after: After, outcome: Outcome) -> Result<(), End> {
         match after {
@@ -248,6 +240,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.subscriptions.retain(|kept| kept.filter != mark);
                 Ok(())
             }
+            After::Sampled(sampled) => self.answer(sampled.0, outcome),
+            After::Recorded(_) if is_unrecorded(&outcome) => Err(End::Broken("rejection_not_recorded")),
+            After::Recorded(recorded) => self.answer(recorded.0, recorded.1),
             // Only in lanes.
             After::Elsewhere { .. } => Ok(()),
             After::PubAck { packet_id } => self.acknowledge(packet_id, &outcome),

@@ -131,16 +131,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             Room::None => return None,
         }
+        self.charge_or_rest(carried);
+        Some(bytes)
+    }
+
+    /// Counts a packet that is accepted regardless of the tenant's quota. If the quota is used up, reading pauses.
+    pub(super) fn charge_or_rest(&mut self, bytes: usize) {
         let meter = self.slot.meter();
         if meter.wait(self.now).is_none() {
-            meter.take(messages_in(carried), self.now);
+            meter.take(messages_in(bytes), self.now);
         } else {
             self.rest = Some(Rest {
                 since: self.now,
                 refuses_first: false,
             });
         }
-        Some(bytes)
     }
 
     pub(super) fn on_unsubscribe(&mut self, packet_id: NonZeroU16, filters: Vec<ByteString>) {

@@ -16,6 +16,7 @@ use super::inflight::{After, Outcome};
 use super::proto::Incoming;
 use super::publish::{digest, refusal_of};
 use super::reasons::{self, End};
+use super::rejection::sample;
 use super::response::ResponseTo;
 
 /// The status of a request for whose answer there is no room.
@@ -127,7 +128,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let write = match self.patch(&publish) {
             Ok(write) => write,
             Err((status, why)) => {
-                let after = After::TwinReported { to, packet_id };
+                let message = sample(&publish).because("twin_patch_invalid", &why);
+                let after = self.recording(After::TwinReported { to, packet_id }, message);
                 let refused = Outcome::LocalTwin(status, why);
                 return self.inflight.push_local(after, refused, self.now);
             }
@@ -142,7 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             dup: publish.dup,
             digest,
         });
-        let after = After::TwinReported { to, packet_id };
+        let after = self.recording_if_rejected(After::TwinReported { to, packet_id }, &publish);
         self.carry_out(device, after, digest, bytes, |fence| Command::UpdateTwin {
             origin: Origin::Session { fence, delivery },
             writes: vec![write],

@@ -9,6 +9,7 @@ mod mqtt_identity;
 mod mqtt_messages;
 mod mqtt_pieces;
 mod mqtt_refusals;
+mod mqtt_rejections;
 mod mqtt_sessions;
 mod mqtt_tenants;
 mod mqtt_websocket;

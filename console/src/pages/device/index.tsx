@@ -14,6 +14,7 @@ import { AuditTable } from '../audit';
 import { Credentials } from './credentials';
 import { Messages } from './messages';
 import { Methods } from './methods';
+import { RejectedMessages } from './rejected';
 import { Sessions } from './sessions';
 import { Telemetry } from './telemetry';
 import { TwinParts } from './twin';
@@ -29,6 +30,7 @@ const TABS: Tab[] = [
   { name: '', label: 'Twin', show: (device) => <TwinParts device={device} /> },
   { name: 'telemetry', label: 'Telemetry', show: (device) => <Telemetry device={device} /> },
   { name: 'messages', label: 'Messages', show: ({ id }) => <Messages id={id} /> },
+  { name: 'rejected', label: 'Rejected', show: ({ id }) => <RejectedMessages id={id} /> },
   { name: 'methods', label: 'Methods', needs: 'methods:invoke', show: (device) => <Methods device={device} /> },
   { name: 'alarms', label: 'Alarms', show: ({ id }) => <Alarms id={id} /> },
   { name: 'sessions', label: 'Sessions', show: (device) => <Sessions device={device} /> },

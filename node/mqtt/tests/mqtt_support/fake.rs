@@ -9,6 +9,7 @@ use actors::device::{
     TelemetryRecorded,
 };
 use actors::id::{DeviceId, DeviceKey, Gateway, NodeId, ShardId, TenantId};
+use actors::level::Level;
 use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, MessagePushed, Reply, ReplyTo};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
@@ -31,6 +32,7 @@ pub enum Fault {
 
 #[derive(Default)]
 struct Inner {
+    level: Option<Level>,
     devices: BTreeMap<DeviceKey, DeviceState>,
     rows: Vec<(DeviceKey, TelemetryRecorded)>,
     contents: BTreeMap<(DeviceKey, u64), Message>,
@@ -175,6 +177,10 @@ impl Fake {
         self.inner.lock().unwrap().announced
     }
 
+    pub fn set_level(&self, level: Level) {
+        self.inner.lock().unwrap().level = Some(level);
+    }
+
     pub fn set_draining(&self) {
         self.draining.store(true, Ordering::SeqCst);
     }
@@ -263,6 +269,7 @@ impl Fake {
             Command::OpenSession(_) => &mut inner.open_faults,
             Command::Subscribe { .. }
             | Command::Unsubscribe { .. }
+            | Command::Rejections(_)
             | Command::RecordTelemetry {
                 origin: Origin::Session { .. },
                 ..
@@ -367,6 +374,10 @@ fn message(after: &DeviceState, number: u64, message: &Message) -> DownlinkBody 
 }
 
 impl Devices for Fake {
+    fn level(&self) -> Level {
+        self.inner.lock().unwrap().level.unwrap_or(Level::SPOKEN)
+    }
+
     fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo) {
         let mut inner = self.inner.lock().unwrap();
         inner.submitted += 1;

@@ -1,0 +1,145 @@
+//! The most recent messages of a device that were permanently rejected.
+//!
+//! MQTT 3.1.1 cannot report a rejection, so the gateway acknowledges the message. It commits a record here first, which
+//! is how an operator finds out. From [`crate::level::Level::REJECTIONS`] on.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::{DeviceState, Event, Refusal};
+use crate::time::Timestamp;
+
+/// Records per device; the oldest are deleted. All replicas must agree on it, so it is part of the stored format.
+pub const REJECTIONS_MAX: usize = 32;
+/// Bytes kept of the payload, of the topic and of each other text.
+pub const REJECTED_BYTES_MAX: usize = 256;
+
+/// What is kept of a rejected message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectedMessage {
+    pub topic: String,
+    /// A stable code, such as `unknown_topic`.
+    pub reason: String,
+    /// The rule or limit that the message broke.
+    pub detail: String,
+    /// Whether it was sent with QoS 1.
+    pub acknowledged: bool,
+    /// The size of the whole payload.
+    pub payload_bytes: u64,
+    #[serde(with = "serde_bytes")]
+    pub payload_start: Vec<u8>,
+}
+
+impl RejectedMessage {
+    /// Without a reason yet; see [`Self::because`].
+    pub fn new(topic: &str, payload: &[u8], acknowledged: bool) -> Self {
+        Self {
+            topic: truncated(topic),
+            acknowledged,
+            payload_bytes: payload.len() as u64,
+            payload_start: payload[..payload.len().min(REJECTED_BYTES_MAX)].to_vec(),
+            ..Self::default()
+        }
+    }
+
+    #[must_use]
+    pub fn because(self, reason: &str, detail: &str) -> Self {
+        Self {
+            reason: truncated(reason),
+            detail: truncated(detail),
+            ..self
+        }
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.topic.len() + self.reason.len() + self.detail.len() + self.payload_start.len()
+    }
+}
+
+fn truncated(text: &str) -> String {
+    text[..text.floor_char_boundary(REJECTED_BYTES_MAX)].to_owned()
+}
+
+/// Identifies a publish. A gateway records rejections in this order, so a retry is never counted twice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PublishPosition {
+    pub generation: u64,
+    /// Grows within the connection, from 1.
+    pub number: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RejectionCommand {
+    Record(PublishPosition, Box<RejectedMessage>),
+    Read,
+    Clear,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RejectionEvent {
+    Recorded(PublishPosition, Box<RejectedMessage>),
+    Cleared,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejections {
+    /// Since the list was last cleared, including records that were deleted to stay within [`REJECTIONS_MAX`].
+    pub total: u64,
+    /// Oldest first.
+    pub recent: VecDeque<(Timestamp, RejectedMessage)>,
+    last: PublishPosition,
+}
+
+impl Rejections {
+    pub fn heap_bytes(&self) -> usize {
+        let records = self.recent.iter();
+        records.map(|record| size_of_val(record) + record.1.heap_bytes()).sum()
+    }
+
+    pub(super) fn apply(&mut self, event: &RejectionEvent, at: Timestamp) {
+        match event {
+            RejectionEvent::Recorded(position, message) => {
+                if self.recent.len() >= REJECTIONS_MAX {
+                    self.recent.pop_front();
+                }
+                self.recent.push_back((at, RejectedMessage::clone(message)));
+                self.total = self.total.saturating_add(1);
+                self.last = *position;
+            }
+            RejectionEvent::Cleared => (self.total, self.recent) = (0, VecDeque::new()),
+        }
+    }
+}
+
+pub(super) fn decide(state: &DeviceState, command: &RejectionCommand) -> Result<Vec<Event>, Refusal> {
+    state.registration.as_ref().ok_or(Refusal::NotRegistered)?;
+    let list = state.rejections.as_deref();
+    let event = match command {
+        RejectionCommand::Record(position, message) => {
+            let live = state.session.as_deref().map(|session| session.generation);
+            if live != Some(position.generation) {
+                let given = position.generation;
+                return Err(Refusal::StaleSession { given, live });
+            }
+            let is_new = list.is_none_or(|list| list.last < *position);
+            is_new.then(|| RejectionEvent::Recorded(*position, message.clone()))
+        }
+        RejectionCommand::Read => None,
+        RejectionCommand::Clear => list.filter(|list| list.total > 0).map(|_| RejectionEvent::Cleared),
+    };
+    Ok(Vec::from_iter(event.map(Event::Rejections)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_text_is_cut_between_characters() {
+        let topic = format!("a{}", "é".repeat(300));
+        let message = RejectedMessage::new(&topic, &[7; 1000], true).because("reason", &topic);
+        assert_eq!((message.topic.len(), message.detail.len()), (255, 255));
+        assert_eq!((message.payload_bytes, message.payload_start), (1000, vec![7; 256]));
+    }
+}

@@ -1,0 +1,52 @@
+/** Messages of a device that were permanently rejected. */
+
+import { ask, part } from '../../api/ask';
+import { useAsk } from '../../api/hooks';
+import { useMay } from '../../session';
+import { Action, Ago, Panel, Trouble } from '../../ui/basics';
+import { Table } from '../../ui/table';
+
+const REFRESH_MS = 3_000;
+
+interface RejectedMessage {
+  number: number;
+  at: string;
+  topic: string;
+  reason: string;
+  detail: string;
+  payload_bytes: number;
+  payload_start: string;
+}
+
+export function RejectedMessages({ id }: { id: string }) {
+  const may = useMay();
+  const path = `/api/v1/devices/${part(id)}/rejected`;
+  const list = useAsk<{ items: RejectedMessage[]; total: number }>({ path }, REFRESH_MS);
+  const total = list.body?.total ?? 0;
+  return (
+    <>
+      <Trouble problem={list.problem} />
+      <Panel
+        title={total > 0 ? `Rejected messages (${total} in total)` : 'Rejected messages'}
+        beside={
+          total > 0 &&
+          may('messages:write') && <Action work={() => ask({ method: 'DELETE', path }).then(list.again)}>Clear</Action>
+        }
+      >
+        <Table
+          label="Rejected messages"
+          rows={[...(list.body?.items ?? [])].reverse()}
+          id={({ number }) => String(number)}
+          empty={list.body ? 'No message of this device was rejected.' : 'Not loaded.'}
+          columns={[
+            { title: 'Time', cell: ({ at }) => <Ago at={at} /> },
+            { title: 'Topic', cell: ({ topic }) => <code>{topic}</code> },
+            { title: 'Reason', cell: ({ reason, detail }) => `${reason}: ${detail}` },
+            { title: 'Bytes', cell: ({ payload_bytes }) => payload_bytes, isFigure: true },
+            { title: 'Start of the payload', cell: ({ payload_start }) => <code>{payload_start}</code> },
+          ]}
+        />
+      </Panel>
+    </>
+  );
+}

@@ -1,0 +1,95 @@
+//! The messages of a device that were permanently rejected over MQTT or AMQP.
+
+use actix_web::{web, HttpResponse};
+use actors::device::{Answer, Command, RejectedMessage, RejectionCommand, Rejections};
+use actors::level::Level;
+use actors::time::Timestamp;
+use base64::engine::general_purpose::STANDARD;
+use base64::Engine as _;
+use node_base::stamp;
+use serde::Serialize;
+use serde_json::json;
+use utoipa::ToSchema;
+
+use super::context::{odd_answer, Context};
+use super::problem::{Ask, Kind, Problem};
+
+#[derive(Serialize, ToSchema)]
+pub struct RejectedMessageList {
+    /// The most recent ones, oldest first.
+    items: Vec<RejectedMessageItem>,
+    /// All since the list was last cleared, including those that it no longer holds.
+    total: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct RejectedMessageItem {
+    /// Counts from 1 since the list was last cleared.
+    number: u64,
+    at: String,
+    /// Its first 256 bytes.
+    topic: String,
+    /// Such as `unknown_topic` or `packet_too_large`.
+    reason: String,
+    /// The rule or limit that the message broke.
+    detail: String,
+    /// 1: the device received a PUBACK.
+    qos: u8,
+    /// The size of the whole payload.
+    payload_bytes: u64,
+    /// The first 256 bytes as text; bytes that are not UTF-8 are replaced.
+    payload_start: String,
+    /// The same bytes, exactly.
+    payload_start_base64: String,
+}
+
+impl RejectedMessageItem {
+    fn new(number: u64, (at, message): (Timestamp, RejectedMessage)) -> Self {
+        Self {
+            number,
+            at: stamp::text(at),
+            topic: message.topic,
+            reason: message.reason,
+            detail: message.detail,
+            qos: message.acknowledged.into(),
+            payload_bytes: message.payload_bytes,
+            payload_start: String::from_utf8_lossy(&message.payload_start).into_owned(),
+            payload_start_base64: STANDARD.encode(&message.payload_start),
+        }
+    }
+}
+
+#[utoipa::path(get, path = "/api/v1/devices/{id}/rejected", tag = "messages", operation_id = "listRejectedMessages",
+    params(("id" = String, Path, description = "Device id")),
+    responses((status = 200, description = "The last 32 messages of the device that were permanently rejected", body = RejectedMessageList)))]
+pub async fn list(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+    let Rejections { total, recent, .. } = call(&context, &id, RejectionCommand::Read, Ask::Read).await?;
+    let numbers = total.saturating_sub(recent.len() as u64) + 1..;
+    let items = numbers.zip(recent);
+    let items = items.map(|(number, record)| RejectedMessageItem::new(number, record));
+    Ok(HttpResponse::Ok().json(RejectedMessageList {
+        items: items.collect(),
+        total,
+    }))
+}
+
+#[utoipa::path(delete, path = "/api/v1/devices/{id}/rejected", tag = "messages", operation_id = "clearRejectedMessages",
+    params(("id" = String, Path, description = "Device id")),
+    responses((status = 200, description = "The list is empty: {\"cleared\": 3}", body = Value)))]
+pub async fn clear(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+    let before = call(&context, &id, RejectionCommand::Clear, Ask::Write).await?;
+    Ok(HttpResponse::Ok().json(json!({ "cleared": before.recent.len() })))
+}
+
+async fn call(context: &Context, id: &str, command: RejectionCommand, ask: Ask) -> Result<Rejections, Problem> {
+    let device = context.device(id)?;
+    if context.app.backend.level() < Level::REJECTIONS {
+        let detail = "rejected messages are not recorded at this feature level: upgrade all nodes, then run `holdfast \
+                      cluster upgrade --finish`";
+        return Err(Problem::new(Kind::ClusterConflict, detail));
+    }
+    match context.call(&device, Command::Rejections(command), ask).await?.answer {
+        Answer::Rejections(list) => Ok(*list),
+        other => Err(odd_answer(&other)),
+    }
+}

@@ -1,0 +1,59 @@
+//! Holds back the answer to a rejected publish until the device has committed a record of it.
+//!
+//! Only the front entry is recorded, so records are in the order of the publishes and a connection that sends nothing
+//! but invalid messages has one such write in flight.
+
+use actors::device::{Command, PublishPosition, RejectedMessage, RejectionCommand};
+use actors::ports::CallError;
+
+use super::{After, InFlight, Outcome, State};
+use crate::publish::{refusal_label, refusal_of};
+
+impl After {
+    /// Records `message` before the answer if it has a reason already, or if the outcome is a rejection.
+    pub fn or_rejected(self, message: RejectedMessage) -> Self {
+        Self::Sampled(Box::new((self, message)))
+    }
+}
+
+impl InFlight {
+    /// If the front entry is a finished, rejected publish, turns it into the command that records it.
+    pub(super) fn record_front_rejection(&mut self) {
+        let Some(entry) = self.entries.front_mut() else {
+            return;
+        };
+        if !matches!((&entry.after, &entry.state), (After::Sampled(_), State::Done(_))) {
+            return;
+        }
+        let after = std::mem::replace(&mut entry.after, After::Nothing);
+        let state = std::mem::replace(&mut entry.state, State::Waiting);
+        let (After::Sampled(sampled), State::Done(outcome)) = (after, state) else {
+            unreachable!("matched above");
+        };
+        let (after, message) = *sampled;
+        let message = match refusal_of(&outcome) {
+            Some(refusal) => message.because(refusal_label(refusal), &refusal.to_string()),
+            None => message,
+        };
+        if message.reason.is_empty() {
+            (entry.after, entry.state) = (after, State::Done(outcome));
+            return;
+        }
+        let position = PublishPosition {
+            generation: self.generation,
+            number: self.first,
+        };
+        entry.command = Some(Command::Rejections(RejectionCommand::Record(
+            position,
+            Box::new(message),
+        )));
+        entry.ordinal = 0;
+        entry.after = After::Recorded(Box::new((after, outcome)));
+        self.cursor = 0;
+    }
+}
+
+/// Whether the device refused to store the record. The publish must not be acknowledged then.
+pub fn is_unrecorded(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Device(Err(CallError::Refused(_))))
+}

@@ -1,0 +1,97 @@
+//! Publishes that are permanently rejected: the reasons, and the record that the device keeps of them.
+
+use actors::device::RejectedMessage;
+use actors::level::Level;
+use actors::wire::topic;
+use rmqtt_codec::types::Publish;
+use rmqtt_codec::v5::PublishAckReason;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::connection::Connection;
+use super::inflight::{After, Outcome};
+use super::metrics;
+use super::publish::FOREIGN;
+
+/// Entries in flight from which a rejected QoS 0 publish is only counted, so that it displaces no valid one.
+const QOS0_RECORDS_IN_FLIGHT_MAX: usize = 32;
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Rejects a publish permanently. MQTT 3.1.1 gets a normal PUBACK: it has no negative one, and a client without
+    /// an answer would resend the publish for ever, ahead of all others.
+    pub(super) fn refuse(&mut self, publish: &Publish, reason: PublishAckReason, why: &'static str) {
+        let message = sample(publish).because(why, &self.explain(why));
+        self.reject(publish, (reason, why), message);
+    }
+
+    /// As [`Self::refuse`], with a record that the caller has prepared.
+    pub(super) fn reject(
+        &mut self,
+        publish: &Publish,
+        (reason, why): (PublishAckReason, &'static str),
+        message: RejectedMessage,
+    ) {
+        let after = match publish.packet_id {
+            Some(packet_id) => {
+                metrics::puback(why);
+                After::PubAck { packet_id }
+            }
+            None => {
+                metrics::publish_dropped(why);
+                After::Nothing
+            }
+        };
+        // Bridges publish their state by default; it is no data of the device.
+        let after = match topic::is_bridge_state(&publish.topic) {
+            true => after,
+            false => {
+                self.note_refused("MQTT PUBLISH", why, &publish.topic);
+                self.recording(after, message)
+            }
+        };
+        if !matches!(after, After::Nothing) {
+            self.inflight.push_local(after, Outcome::Local(reason), self.now);
+        }
+    }
+
+    /// Records a message that this node has rejected before `after` is answered. The record is a write, so it counts
+    /// towards the tenant's message rate.
+    pub(super) fn recording(&mut self, after: After, message: RejectedMessage) -> After {
+        let is_crowded = !message.acknowledged && self.inflight.len() >= QOS0_RECORDS_IN_FLIGHT_MAX;
+        if is_crowded || !self.records_rejections() {
+            return after;
+        }
+        self.charge_or_rest(message.payload_start.len());
+        after.or_rejected(message)
+    }
+
+    /// Records the publish before `after` is answered if its device rejects it.
+    pub(super) fn recording_if_rejected(&self, after: After, publish: &Publish) -> After {
+        match self.records_rejections() {
+            true => after.or_rejected(sample(publish)),
+            false => after,
+        }
+    }
+
+    fn records_rejections(&self) -> bool {
+        self.shared.devices.level() >= Level::REJECTIONS
+    }
+
+    pub(super) fn explain(&self, why: &str) -> String {
+        let limits = &self.shared.limits;
+        match why {
+            "unknown_topic" => "devices cannot publish to this topic".into(),
+            FOREIGN => "the topic belongs to another device".into(),
+            "packet_too_large" => format!("a packet may have at most {} bytes", limits.packet_bytes_max),
+            "too_many_properties" => format!("at most {} user properties are allowed", limits.user_properties_max),
+            "too_many_children" => format!(
+                "a gateway may act for at most {} devices at a time",
+                limits.children_max
+            ),
+            other => other.replace('_', " "),
+        }
+    }
+}
+
+pub(super) fn sample(publish: &Publish) -> RejectedMessage {
+    RejectedMessage::new(&publish.topic, &publish.payload, publish.packet_id.is_some())
+}

@@ -1,0 +1,63 @@
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
+//! Rejected MQTT 3.1.1 messages are listed by API and CLI, survive restarts, and are deleted with their device.
+
+use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::eventually;
+use holdfast_tests::clients::raw::{self, Raw};
+use serde_json::{json, Value};
+
+const PATH: &str = "/api/v1/devices/lamp/rejected";
+
+fn list(cluster: &Cluster) -> Value {
+    eventually("the list is readable", || {
+        let answer = cluster.http(1).try_send(reqwest::Method::GET, PATH, &[], Vec::new())?;
+        (answer.status == 200).then(|| answer.json())
+    })
+}
+
+fn reject(cluster: &Cluster, payload: &[u8]) {
+    let mut lamp = Raw::connected(cluster.node(1).mqtt, 4, "lamp");
+    lamp.send(&raw::publish(4, "home/kitchen", 1, false, payload));
+    assert_eq!(lamp.puback(1), 0);
+}
+
+#[test]
+fn an_acknowledged_rejection_is_listed_until_it_is_cleared() {
+    let cluster = Cluster::up(1);
+    reject(&cluster, b"\x1b[2Jfrom the state store");
+    let flushed = cluster.http(1).send("POST", "/api/v1/cluster/nodes/1/flush", &[], "");
+    assert!(flushed.status < 300);
+    reject(&cluster, b"\xff from the log");
+    cluster.kill(1);
+    cluster.start(1);
+    let found = list(&cluster);
+    assert_eq!(found["total"], 2);
+    let last = &found["items"][1];
+    assert_eq!(
+        (&last["topic"], &last["reason"], &last["payload_start_base64"]),
+        (
+            &json!("home/kitchen"),
+            &json!("unknown_topic"),
+            &json!("/yBmcm9tIHRoZSBsb2c=")
+        )
+    );
+
+    let dir = cluster.path().to_str().unwrap();
+    let (code, shown) = told(&holdfast(&["device", "rejected", "lamp", "--dir", dir]));
+    assert_eq!(code, 0, "{shown}");
+    assert!(shown.contains("home/kitchen") && !shown.contains('\x1b'), "{shown}");
+    let (code, shown) = told(&holdfast(&["device", "rejected", "lamp", "--clear", "--dir", dir]));
+    assert_eq!((code, shown.trim()), (0, "records deleted: 2"));
+    assert_eq!(list(&cluster), json!({ "items": [], "total": 0 }));
+    let audit = cluster.http(1).get("/api/v1/audit?device=lamp").json().to_string();
+    assert!(audit.contains("rejected_messages"), "{audit}");
+
+    reject(&cluster, b"of the former owner");
+    let http = cluster.http(1);
+    assert!(http.send("DELETE", "/api/v1/devices/lamp", &[], "").status < 300);
+    http.get(PATH).problem(404);
+    http.send("PUT", "/api/v1/devices/lamp", &[], "").expect(201);
+    cluster.kill(1);
+    cluster.start(1);
+    assert_eq!(list(&cluster)["total"], 0);
+}
