@@ -11,7 +11,7 @@ SHELL := /bin/bash
 HOLDFAST_CACHE ?= $(HOME)/.cache/holdfast
 export HOLDFAST_CACHE
 
-# RocksDB is built once per version and set of features (.ci/setup.sh) and linked from then on.
+# RocksDB is built once per version and set of features (.ci/setup-build.sh) and linked from then on.
 ROCKSDB_VERSION := $(shell awk '/^name = "librocksdb-sys"$$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock)
 ROCKSDB_LIB_DIR ?= $(HOLDFAST_CACHE)/rocksdb/$(ROCKSDB_VERSION)-lz4
 ROCKSDB_STATIC ?= 1
@@ -24,20 +24,23 @@ export CARGO ?= cargo
 FLAGS := --release --locked
 TESTS := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
 
-.PHONY: help setup build planted package names demo check test soak chaos fuzz bench verify fmt clippy python node console console-check pictures
+.PHONY: help setup setup-build build planted package names demo check test soak chaos fuzz bench verify fmt clippy python node console console-check pictures
 
 help: ## show this
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
 
-setup: ## install what is missing (as root) or say what to install; build RocksDB once
-	@.ci/setup.sh
+setup-build: ## check Rust and the C++ build tools, and build RocksDB once
+	@.ci/setup-build.sh
 
-build: setup ## build the program into bin/holdfast
+setup: setup-build ## install what the tests need (as root), or say what is missing
+	@.ci/setup.sh $(SETUP_MODE)
+
+build: setup-build ## build the program into bin/holdfast
 	$(CARGO) build $(FLAGS) -p holdfast
 	@mkdir -p bin && cp -f $(CARGO_TARGET_DIR)/release/holdfast bin/holdfast.new && mv -f bin/holdfast.new bin/holdfast
 
 # In a directory of its own: one built with the feature must not be taken for the other.
-planted: setup ## build the program with planted bugs into bin/holdfast-planted, to try drills on
+planted: setup-build ## build the program with planted bugs into bin/holdfast-planted, to try drills on
 	CARGO_TARGET_DIR=$(HOLDFAST_CACHE)/target-planted $(CARGO) build $(FLAGS) -p holdfast --features planted
 	@mkdir -p bin && cp -f $(HOLDFAST_CACHE)/target-planted/release/holdfast bin/holdfast-planted.new && mv -f bin/holdfast-planted.new bin/holdfast-planted
 
@@ -50,13 +53,13 @@ names: setup ## add today's public names to the lists in tests/names/, which no 
 demo: build ## three nodes, a fleet, a kill -9 in the middle, and a verdict
 	bin/holdfast demo
 
-check: fmt clippy ## while you work: format, lints, and the unit tests of what you changed
+check: fmt clippy setup ## while you work: format, lints, and the unit tests of what you changed
 	$(TESTS) --changed -- --lib
 
 test: setup ## run every test, each kind at least once
 	$(TESTS)
 
-soak: build ## run the long matrices too, with the program as it ships: kills, power cuts, catch-up
+soak: build setup ## run the long matrices too, with the program as it ships: kills, power cuts, catch-up
 	HOLDFAST_SOAK=1 $(TESTS) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --patience 14400
 
 DRILLS := $(notdir $(basename $(wildcard chaos/drills/*.toml)))
@@ -68,7 +71,7 @@ chaos: build ## run every drill that ships, briefly; verdicts go to chaos-verdic
 	    || failed="$$failed $$drill"; \
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
-fuzz: setup ## mangle what parsers of outside bytes are given, a minute each
+fuzz: setup-build ## mangle what parsers of outside bytes are given, a minute each
 	HOLDFAST_FUZZ_SECONDS=60 $(CARGO) test $(FLAGS) -p node-base --test fuzz_parsers -- --nocapture
 	PROPTEST_CASES=200000 $(CARGO) test $(FLAGS) -p node-mqtt --lib proto
 	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p cluster --lib transport::tests::bad_input
@@ -76,12 +79,13 @@ fuzz: setup ## mangle what parsers of outside bytes are given, a minute each
 bench: build ## measure, and print one table
 	bin/holdfast bench
 
+verify: SETUP_MODE := --complete
 verify: fmt clippy python node console-check test ## what a change must pass: format, lints, tests
 
 fmt:
 	$(CARGO) fmt --all -- --check
 
-clippy: setup
+clippy: setup-build
 	$(CARGO) clippy $(FLAGS) --workspace --all-targets -- -D warnings
 
 node: setup
@@ -91,7 +95,7 @@ node: setup
 console: setup ## build the console's page anew: console/dist/index.html
 	cd console && npm ci --ignore-scripts --no-audit --no-fund --silent && npm run --silent build
 
-pictures: build ## take the pictures of the documentation anew
+pictures: build setup ## take the pictures of the documentation anew
 	NODE_PATH=$(HOLDFAST_CACHE)/node/node_modules node tests/node/pictures.js $(CURDIR)/bin/holdfast docs/pictures
 
 console-check: setup
@@ -100,8 +104,8 @@ console-check: setup
 	cmp $(HOLDFAST_CACHE)/console/index.html console/dist/index.html || { echo 'the page is older than its sources: make console'; exit 1; }
 
 python: setup
-	$(dir $(HOLDFAST_PYTHON))ruff check .ci tests/python deploy/notices.py
-	$(dir $(HOLDFAST_PYTHON))ruff format --check .ci tests/python deploy/notices.py
-	$(dir $(HOLDFAST_PYTHON))mypy --ignore-missing-imports tests/python deploy/notices.py
+	$(dir $(HOLDFAST_PYTHON))ruff check .ci tests/python
+	$(dir $(HOLDFAST_PYTHON))ruff format --check .ci tests/python
+	$(dir $(HOLDFAST_PYTHON))mypy --ignore-missing-imports tests/python
 	$(dir $(HOLDFAST_PYTHON))mypy --strict .ci
 	$(HOLDFAST_PYTHON) .ci/jobs_test.py && $(HOLDFAST_PYTHON) .ci/building_test.py

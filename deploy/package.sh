@@ -10,8 +10,8 @@ program=$(realpath "$1") out=$(mkdir -p "$2" && realpath "$2")
 cd "$(dirname "$0")/.."
 
 fail() { printf 'package: %s\n' "$*" >&2; exit 1; }
-for tool in strip readelf dpkg-deb python3; do
-  command -v "$tool" >/dev/null || fail "$tool is missing; it comes with binutils, dpkg or python3"
+for tool in strip readelf; do
+  command -v "$tool" >/dev/null || fail "$tool is missing; it comes with binutils"
 done
 
 machine=$(uname -m)
@@ -41,7 +41,7 @@ gzip -9n "$share"/man/man1/*
 cp deploy/systemd/holdfast.service "$tree/lib/systemd/system/"
 # As they lie here, so that their links lead somewhere.
 cp -r README.md CHANGELOG.md LICENSE docs "$doc/"
-deploy/notices.py >"$doc/THIRD-PARTY"
+deploy/notices.sh >"$doc/THIRD-PARTY"
 mkdir "$doc/deploy"
 cp -r deploy/config deploy/systemd deploy/kubernetes deploy/prometheus deploy/grafana "$doc/deploy/"
 chmod -R u=rwX,go=rX "$tree"
@@ -51,6 +51,14 @@ rm -f "$out"/holdfast[-_]*"$machine".tar.gz "$out"/holdfast[-_]*"_$architecture"
 tarball=holdfast-$version-linux-$machine.tar.gz
 tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
   --directory "$work" "holdfast-$version" | gzip -9n >"$out/$tarball"
+
+if ! command -v dpkg-deb >/dev/null; then
+  printf 'package: dpkg-deb is missing, so no .deb was built\n' >&2
+  cd "$out"
+  sha256sum holdfast[-_]*.tar.gz >SHA256SUMS
+  du -h holdfast[-_]*.tar.gz
+  exit 0
+fi
 
 deb=$work/deb
 mkdir -p "$deb/DEBIAN" "$deb/etc/default" "$deb/etc/holdfast" "$deb/usr/share/zsh"

@@ -3,10 +3,13 @@
 //! `tests/python/amqp_reader.py` and `tests/node`.
 
 use holdfast_tests::clients::dev::Cluster;
-use holdfast_tests::clients::{node, python};
+use holdfast_tests::clients::{lab, node, python};
 
 #[track_caller]
 fn read(cluster: &Cluster, scenario: &str) {
+    if !lab::has(lab::AZURE_SERVICE) {
+        return;
+    }
     python::run_azure(cluster, "amqp_reader.py", scenario);
     cluster.assert_no_panic();
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Once};
 
 use holdfast_tests::clients::dev::{holdfast, told, Cluster};
-use holdfast_tests::clients::python;
+use holdfast_tests::clients::{lab, python};
 
 /// The cluster's names, as devices are told them.
 const NAMES: [(&str, &str); 2] = [
@@ -89,6 +89,9 @@ fn devices_register_themselves_by_certificate() {
 }
 
 fn back_end(name: &str) {
+    if !lab::has(lab::AZURE_SERVICE) {
+        return;
+    }
     let cluster = cluster();
     python::run_azure(&cluster, "azure_service.py", name);
     cluster.assert_no_panic();

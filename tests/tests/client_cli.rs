@@ -211,7 +211,7 @@ fn full_file_system_at_start_ends_with_74() {
     };
     if !run(mount, &[]).status.success() {
         // Without that right the limit on file sizes above stands in for it.
-        println!("mounting a file system is not allowed here");
+        eprintln!("not tested: mounting a file system is not allowed here");
         return;
     }
     let file = lone.write(&lone.text());

@@ -211,7 +211,7 @@ fn packages_are_equal_and_whole() {
 fn pods_come_back_at_other_addresses() {
     let (permitted, said) = deploy::run(Command::new("unshare").args(["--net", "--mount", "true"]));
     if !permitted {
-        eprintln!("not run, pods need namespaces of their own: {said}");
+        eprintln!("not tested: pods need namespaces of their own: {said}");
         return;
     }
     let (well, said) = deploy::run(

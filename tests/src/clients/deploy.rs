@@ -22,9 +22,7 @@ pub fn text(path: &str) -> String {
 /// # Panics
 /// With the line that installs it, when it is missing.
 pub fn tool(below_cache: &str, name: &str) -> PathBuf {
-    let home = std::env::var_os("HOME").map_or_else(|| PathBuf::from("/root"), PathBuf::from);
-    let cache = std::env::var_os("HOLDFAST_CACHE").map_or_else(|| home.join(".cache/holdfast"), PathBuf::from);
-    let kept = cache.join(below_cache).join(name);
+    let kept = super::lab::cache().join(below_cache).join(name);
     if kept.is_file() {
         return kept;
     }

@@ -11,6 +11,9 @@ use super::python::play;
 /// # Panics
 /// With what the script said, when it ends with anything but 0; or when what the scripts need is not there.
 pub fn run(cluster: &Cluster, script: &str, scenario: &str) {
+    if !super::lab::has(super::lab::NODE) {
+        return;
+    }
     let cache = std::env::var("HOLDFAST_CACHE").expect("`make test` sets HOLDFAST_CACHE");
     let modules = Path::new(&cache).join("node/node_modules");
     assert!(

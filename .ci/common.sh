@@ -1,0 +1,27 @@
+# Shared by setup-build.sh and setup.sh, which each define missing_packages.
+# shellcheck shell=bash
+
+cache=${HOLDFAST_CACHE:-$HOME/.cache/holdfast}
+
+say() { printf 'setup: %s\n' "$*" >&2; }
+fail() { say "$@"; exit 1; }
+
+# Installs what missing_packages prints, as root; otherwise prints the command and exits with 1.
+install_packages() {
+  local missing
+  missing=$(missing_packages | tr '\n' ' ')
+  missing=${missing%% }
+  [ -n "${missing// /}" ] || return 0
+  if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then
+    say "system packages are missing. Install them, then run this again:"
+    say "  sudo apt-get update && sudo apt-get install -y --no-install-recommends $missing"
+    exit 1
+  fi
+  say "installing $missing"
+  apt-get update -q
+  missing=$(missing_packages | tr '\n' ' ') # names may be known only now
+  # shellcheck disable=SC2086 # one word per package
+  DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends $missing
+  missing=$(missing_packages | tr '\n' ' ')
+  [ -z "${missing// /}" ] || fail "still missing after apt-get install: $missing"
+}

@@ -1,0 +1,100 @@
+#!/usr/bin/env bash
+# Prepares a machine to build Holdfast: checks Rust, g++, make and libclang, and compiles RocksDB once, outside the
+# checkout. Installs nothing that only tests need. Safe to run repeatedly.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. .ci/common.sh
+
+rust_wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+
+check_rust() {
+  command -v cargo >/dev/null || fail 'cargo is missing. Install Rust from https://rustup.rs, then run this again.'
+  local have
+  have=$(rustc --version | awk '{ print $2 }')
+  if [ "$(printf '%s\n%s\n' "$rust_wanted" "$have" | sort -V | head -n 1)" != "$rust_wanted" ]; then
+    fail "Rust $have is too old, $rust_wanted or newer is needed: rustup update stable"
+  fi
+}
+
+# bindgen loads libclang while librocksdb-sys is compiled, also when RocksDB itself is not; the
+# headers come with the -dev package only.
+has_libclang() {
+  any_file "${LIBCLANG_PATH:-/nowhere}"'/libclang*.so*' '/usr/lib/llvm-*/lib/libclang*.so*' '/usr/lib/*/libclang*.so*' &&
+    any_file '/usr/lib/llvm-*/lib/clang/*/include/stddef.h' '/usr/lib/clang/*/include/stddef.h'
+}
+
+# Whether any of the patterns names a file.
+any_file() {
+  local pattern
+  for pattern in "$@"; do
+    if compgen -G "$pattern" >/dev/null; then return 0; fi
+  done
+  return 1
+}
+
+missing_packages() {
+  local missing=()
+  has_libclang || missing+=("$(libclang_package)")
+  command -v g++ >/dev/null || missing+=(g++)
+  command -v make >/dev/null || missing+=(make)
+  printf '%s\n' "${missing[@]}"
+}
+
+libclang_package() {
+  if command -v apt-cache >/dev/null && apt-cache show libclang-14-dev >/dev/null 2>&1; then
+    echo libclang-14-dev
+  else
+    echo libclang-dev
+  fi
+}
+
+# 27 minutes of CPU time in C++, once per version: the archive is kept, the build directory is not.
+build_rocksdb() {
+  local version library
+  version=$(awk '/^name = "librocksdb-sys"$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock)
+  [ -n "$version" ] || fail 'Cargo.lock names no librocksdb-sys'
+  library=${ROCKSDB_LIB_DIR:-$cache/rocksdb/$version-lz4}
+  [ ! -s "$library/librocksdb.a" ] || return 0
+  say "building RocksDB $version once, into $library (about 15 minutes on two cores)"
+  mkdir -p "$library"
+  # A second setup at the same time waits here and then finds the archive.
+  exec 9>"$library/.lock"
+  flock 9
+  if [ ! -s "$library/librocksdb.a" ]; then
+    local build=$cache/rocksdb-build
+    local flags=${CXXFLAGS:-}
+    # Without these RocksDB counts checksums in software; every x86 server has them since 2011.
+    if [ "$(uname -m)" = x86_64 ]; then flags="$flags -msse4.2 -mpclmul"; fi
+    # Line tables make the archive thirty times as large and take half as long again to compile.
+    env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC CARGO_PROFILE_RELEASE_DEBUG=false CXXFLAGS="$flags" \
+      cargo build --release --locked -p librocksdb-sys --target-dir "$build"
+    # Renamed into place: an interrupted copy is never taken for the archive.
+    cp "$build"/release/build/librocksdb-sys-*/out/librocksdb.a "$library/librocksdb.a.new"
+    mv "$library/librocksdb.a.new" "$library/librocksdb.a"
+    rm -rf "$build"
+  fi
+  exec 9>&-
+}
+
+# Cargo takes what another checkout has built in the same directory for this one's wherever its files
+# look older, with the other's paths in it. So a directory belongs to one checkout at a time; what
+# comes from elsewhere stays built.
+claim_build_directories() {
+  local build owner
+  for build in "${CARGO_TARGET_DIR:-$PWD/target}" "$cache/target-planted"; do
+    owner=$build/checkout
+    [ "$(cat "$owner" 2>/dev/null)" != "$PWD" ] || continue
+    if [ -d "$build/release" ]; then
+      say "building anew what another checkout has built in $build"
+      CARGO_TARGET_DIR=$build cargo clean --quiet --release --workspace
+    fi
+    mkdir -p "$build"
+    printf '%s\n' "$PWD" >"$owner"
+  done
+}
+
+check_rust
+install_packages
+mkdir -p "$cache"
+build_rocksdb
+claim_build_directories
