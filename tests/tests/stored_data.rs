@@ -2,7 +2,7 @@
 //! What a released program stored is opened by this one: every document is as it was, and the node goes on.
 //!
 //! `tests/released/COMMIT.tar.gz` is the directory of a node that was killed, with `inventory.json`, which says what
-//! was read of it then. The next one, by the program that is released:
+//! was read of it then, and from `85a7ab0b` on with a backup. The next one, by the program that is released:
 //!
 //! `HOLDFAST_BIN=PROGRAM HOLDFAST_RELEASE=COMMIT cargo test --release --locked --workspace --test processes stored_data`
 
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-use holdfast_tests::clients::dev::{binary, free_ports};
+use holdfast_tests::clients::dev::{binary, free_ports, holdfast, told, Cluster};
 use holdfast_tests::clients::http::Http;
 use holdfast_tests::clients::raw::{self, Raw};
 use holdfast_tests::clients::{deploy, eventually};
@@ -50,10 +50,12 @@ ttl_max = "365d"
 [retention]
 telemetry_age = "3650d"
 audit_age = "3650d"
+[destinations.nowhere]
+url = "http://127.0.0.1:20003/"
 "#;
 
 /// What is read of it, of which tenant.
-const DOCUMENTS: [(&str, &str); 27] = [
+const DOCUMENTS: [(&str, &str); 38] = [
     ("/api/v1/devices?limit=1000", "default"),
     ("/api/v1/devices/lamp", "default"),
     ("/api/v1/devices/lamp/twin", "default"),
@@ -76,6 +78,17 @@ const DOCUMENTS: [(&str, &str); 27] = [
     ("/api/v1/tenants/acme", "default"),
     ("/api/v1/tokens", "default"),
     ("/api/v1/audit?limit=1000&kind=changed", "default"),
+    ("/api/v1/rules/hot", "default"),
+    ("/api/v1/tables/limits", "default"),
+    ("/api/v1/alarms", "default"),
+    ("/api/v1/alarms?state=cleared", "default"),
+    ("/api/v1/configurations/north", "default"),
+    ("/api/v1/devices/pump/configurations", "default"),
+    ("/api/v1/devices/pump/twin", "default"),
+    ("/api/v1/jobs", "default"),
+    ("/api/v1/artifacts", "default"),
+    ("/api/v1/routes/pager", "default"),
+    ("/api/v1/groups/warehouse", "default"),
     ("/api/v1/devices?limit=1000", "acme"),
     ("/api/v1/devices/lamp/twin", "acme"),
     ("/api/v1/devices/lamp/telemetry", "acme"),
@@ -86,18 +99,31 @@ const DOCUMENTS: [(&str, &str); 27] = [
 /// These speak of now: who is connected, and what is used of a quota.
 const OF_NOW: [&str; 2] = ["connection", "use"];
 
+/// Documents that a restore leaves unchanged. In the others, counters continue beyond those of the original cluster.
+const RESTORED_UNCHANGED: [&str; 8] = [
+    "/telemetry",
+    "/credentials",
+    "/enrollments",
+    "/policies",
+    "/rules",
+    "/tables",
+    "/alarms",
+    "/configurations",
+];
+
 struct Node {
     child: Child,
     mqtt: SocketAddr,
     http: Http,
+    url: String,
 }
 
 impl Node {
     /// Runs the node of a directory, at ports of its own.
     fn start(dir: &Path) -> Self {
-        let (base, file) = (free_ports(3), dir.join("node.toml"));
+        let (base, file) = (free_ports(4), dir.join("node.toml"));
         let text = fs::read_to_string(&file).unwrap();
-        let ports: String = (0..3).fold(text, |text, port| {
+        let ports: String = (0..4).fold(text, |text, port| {
             text.replace(&format!(":{}", 20_000 + port), &format!(":{}", base + port))
         });
         let own = dir.join("own.toml");
@@ -115,6 +141,7 @@ impl Node {
             child,
             mqtt: at(0),
             http: Http::new(at(1), TOKEN),
+            url: format!("http://{}", at(1)),
         };
         eventually("the node serves", || {
             let ended = node.child.try_wait().unwrap();
@@ -127,11 +154,59 @@ impl Node {
     }
 
     fn inventory(&self) -> BTreeMap<String, Value> {
-        let read = |(path, tenant): &(&str, &str)| {
-            let answer = self.http.send("GET", path, &[("Holdfast-Tenant", tenant)], "");
-            (format!("{tenant} {path}"), answer.expect(200).json())
+        let names = DOCUMENTS.iter().map(|(path, tenant)| format!("{tenant} {path}"));
+        names.map(|name| (name.clone(), document(&self.http, &name))).collect()
+    }
+
+    fn command(&self, args: &[&str]) {
+        let (code, said) = told(&holdfast(&[args, &["--url", &self.url, "--token", TOKEN]].concat()));
+        assert_eq!(code, 0, "{args:?}: {said}");
+    }
+
+    /// What feature level 1 added: jobs, configurations, rules, alarms, firmware, routes and consumer offsets.
+    fn fill_fleet_features(&self) {
+        let dir = tempfile::tempdir().unwrap();
+        let put = |command: &[&str], name: &str, text: &str| {
+            let file = dir.path().join(name);
+            fs::write(&file, text).unwrap();
+            self.command(&[command, &[file.to_str().unwrap()]].concat());
         };
-        DOCUMENTS.iter().map(read).collect()
+        let send = |device: &str, body: &str| {
+            let path = format!("/api/v1/devices/{device}/telemetry");
+            assert!(self.http.send("POST", &path, &[], body).status < 300);
+        };
+        for device in ["pump", "boiler"] {
+            self.command(&["device", "create", device]);
+            self.command(&["device", "twin", device, "--tags", r#"{"site":"north"}"#]);
+        }
+        put(&["table", "put", "limits"], "limits.csv", "tags.site,max\nnorth,80.5\n");
+        put(&["rule", "put"], "hot.toml", "raise = 'body.t > ref.limits.max'");
+        let north = "id = 'north'\nwhere = \"tags.site = 'north'\"\npriority = 1\ndesired = { interval = 30 }";
+        put(&["configuration", "put"], "north.toml", north);
+        put(&["artifact", "add"], "image.bin", "firmware");
+        put(
+            &["route", "put"],
+            "pager.toml",
+            "feed = 'telemetry'\nwhere = 'body.t > 1000'\nto = 'nowhere'",
+        );
+        send("pump", r#"{"t":95}"#);
+        send("boiler", r#"{"t":95}"#);
+        send("boiler", r#"{"t":20}"#);
+        self.command(&["alarm", "ack", "hot:pump", "--note", "on my way"]);
+        self.command(&[
+            "job",
+            "run",
+            "--where",
+            "tags.site = 'north'",
+            "--tags",
+            r#"{"checked":true}"#,
+            "--watch",
+        ]);
+        self.command(&["group", "reset", "warehouse", "--to", "oldest"]);
+        eventually("the configuration is applied", || {
+            let twin = self.http.get("/api/v1/devices/pump/twin").json();
+            twin["desired"].get("interval").cloned()
+        });
     }
 
     fn publish(&self, version: u8, device: &str, topic: &str, payload: &str) {
@@ -253,6 +328,13 @@ impl Drop for Node {
     }
 }
 
+/// Reads a document by its name in the inventory: tenant and path.
+fn document(http: &Http, name: &str) -> Value {
+    let (tenant, path) = name.split_once(' ').unwrap();
+    let answer = http.send("GET", path, &[("Holdfast-Tenant", tenant)], "");
+    answer.expect(200).json()
+}
+
 fn tar(args: &[&str], archive: &Path, dir: &Path) {
     let (done, said) = deploy::run(Command::new("tar").args(args).arg(archive).arg("-C").arg(dir).arg("."));
     assert!(done, "{said}");
@@ -268,7 +350,9 @@ fn make(name: &str) {
     .unwrap();
     fs::set_permissions(dir.path().join("root_key"), fs::Permissions::from_mode(0o600)).unwrap();
     let node = Node::start(dir.path());
+    node.fill_fleet_features();
     node.fill();
+    node.command(&["backup", "create", "--to", dir.path().join("backup").to_str().unwrap()]);
     let inventory = serde_json::to_string_pretty(&node.inventory()).unwrap();
     drop(node);
     fs::write(dir.path().join("inventory.json"), inventory).unwrap();
@@ -315,12 +399,11 @@ fn open(archive: &Path) {
         .unwrap();
     let within_a_year = SystemTime::now().duration_since(made).unwrap_or_default() < Duration::from_secs(360 * 86_400);
     let node = Node::start(dir.path());
-    let now = node.inventory();
     let mut found = Vec::new();
     for (path, before) in &stored {
         // Messages and tokens end after a year.
         if within_a_year || !["/messages", "/tokens"].iter().any(|ends| path.contains(ends)) {
-            differences(before, &now[path], path, &mut found);
+            differences(before, &document(&node.http, path), path, &mut found);
         }
     }
     assert!(found.is_empty(), "{}:\n{}", archive.display(), found.join("\n"));
@@ -336,6 +419,40 @@ fn open(archive: &Path) {
     node.publish(5, "lamp", "telemetry", "{}");
     let lamp = node.http.get("/api/v1/devices/lamp").json();
     assert_eq!(lamp["telemetry"]["last_seq"], last + 1, "it goes on where it was");
+    drop(node);
+    if dir.path().join("backup").exists() {
+        restore(dir.path(), &stored);
+    }
+}
+
+/// The backup of a release restores into a new cluster with the same content.
+fn restore(release: &Path, stored: &BTreeMap<String, Value>) {
+    let dir = tempfile::tempdir().unwrap();
+    let text = |path: &Path| path.to_str().unwrap().to_owned();
+    let options = [
+        ("--from", text(&release.join("backup"))),
+        ("--root-key-file", text(&release.join("root_key"))),
+        ("--dir", text(dir.path())),
+        ("--nodes", "1".to_owned()),
+        ("--base-port", free_ports(10).to_string()),
+    ];
+    let options = options.iter().flat_map(|(name, value)| [*name, value.as_str()]);
+    let args: Vec<&str> = ["backup", "restore"].into_iter().chain(options).collect();
+    let (code, said) = told(&holdfast(&args));
+    assert_eq!(code, 0, "{said}");
+    let cluster = Cluster::start_in(dir, &[("HOLDFAST_RETENTION_TELEMETRY_AGE", "3650d")]);
+    let (http, mut found) = (cluster.http(1), Vec::new());
+    for (name, before) in stored {
+        if RESTORED_UNCHANGED.iter().any(|part| name.contains(part)) {
+            differences(before, &document(&http, name), name, &mut found);
+        } else if name.ends_with("/twin") {
+            let now = document(&http, name);
+            for section in ["tags", "desired", "reported"] {
+                differences(&before[section], &now[section], name, &mut found);
+            }
+        }
+    }
+    assert!(found.is_empty(), "after the restore:\n{}", found.join("\n"));
 }
 
 #[test]
@@ -352,10 +469,16 @@ fn what_releases_stored_opens() {
 /// The released program can come back to it until somebody says that it need not.
 #[test]
 fn what_is_new_waits_until_the_way_back_is_given_up() {
+    for (release, level) in [("2ebfd92", 0), ("85a7ab0b", 1)] {
+        level_is_raised_on_request(release, level);
+    }
+}
+
+fn level_is_raised_on_request(release: &str, level: u64) {
     let dir = tempfile::tempdir().unwrap();
     tar(
         &["--no-same-owner", "-xzf"],
-        &deploy::file("tests/released/2ebfd92.tar.gz"),
+        &deploy::file(&format!("tests/released/{release}.tar.gz")),
         dir.path(),
     );
     let node = Node::start(dir.path());
@@ -365,9 +488,9 @@ fn what_is_new_waits_until_the_way_back_is_given_up() {
     };
     // It speaks a higher one as soon as it has told the catalog of its version.
     let spoken = eventually("the node has registered", || {
-        Some(levels().1).filter(|spoken| *spoken > 0)
+        Some(levels().1).filter(|spoken| *spoken > level)
     });
-    assert_eq!(levels(), (0, spoken));
+    assert_eq!(levels(), (level, spoken));
     let raised = node
         .http
         .send("POST", "/api/v1/cluster/level", &[], "")
