@@ -48,7 +48,7 @@ impl RestoreState {
             .map_or(Timestamp(0), |_| self.resumed_at.unwrap_or(now))
     }
 
-    /// Whether a window lacks messages because part of it lies in the outage.
+    /// Whether a window lacks messages because it overlaps the outage.
     pub fn overlaps_outage(&self, (from, to): (Timestamp, Timestamp), now: Timestamp) -> bool {
         self.restored_to.is_some_and(|point| point < to) && from < self.outage_end(now)
     }

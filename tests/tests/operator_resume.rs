@@ -98,6 +98,8 @@ fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
     let point = backed_up(&http);
     let report = lose_and_restore(&fleet, depot.path(), &backup_name(&http), &point);
     assert_eq!(report["paused"], true);
+    // A client keeps its connection, which a restart ends.
+    let http = fleet.http(1);
 
     let job = |tags: &str| {
         let job = ok(&fleet, &["job", "run", "--where", "id = 'pump'", "--tags", tags]);
@@ -108,6 +110,7 @@ fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
     publish(&http, "pump", 90);
     fleet.kill(1);
     fleet.start(1);
+    let http = fleet.http(1);
     http.send("POST", &format!("/api/v1/{unwanted}/stop"), &[], "")
         .expect(200);
     eventually("a job can be stopped during the pause", || {
@@ -169,6 +172,7 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
     let mut used = Vec::new();
     for _ in 0..2 {
         let report = lose_and_restore(&fleet, depot.path(), &name, &point);
+        let http = fleet.http(1);
         let undone = report["access"]["reenabled"].as_array().unwrap().iter();
         let undone: Vec<_> = undone.map(|one| [one["id"].clone(), one["change"].clone()]).collect();
         let expected = json!([

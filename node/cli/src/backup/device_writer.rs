@@ -88,7 +88,7 @@ pub async fn write(cluster: &Client, key: &DeviceKey, state: &DeviceState, keys:
 }
 
 impl DeviceApi<'_> {
-    /// Returns whether the device had to be registered. It stays disabled until it has its credentials, so nobody can
+    /// Returns whether the device had to be registered. It stays disabled until it has its credentials, so no client can
     /// connect without them, and a repeated command recognises and completes an interrupted registration.
     async fn register(
         &self,
