@@ -7,7 +7,7 @@ use actors::feed::{FeedId, Topic};
 use actors::id::ShardId;
 
 use super::Cluster;
-use crate::api::{FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedQuery};
+use crate::api::{FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedQuery, FEED_GAP_MIN};
 
 /// One consumer group on one topic, summed over its shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,11 +45,47 @@ impl Cluster {
             Some(((feed, shard), self.feed(query, 0).await.ok()?))
         });
         let bounds: Bounds = futures::future::join_all(reads).await.into_iter().flatten().collect();
-        groups
-            .iter()
-            .flat_map(|(key, group)| Topic::ALL.map(|topic| lag(key, group, topic, &bounds)))
-            .flatten()
-            .collect()
+        let is_restored = self.definitions().borrow().restore_revision().is_some();
+        let mut lags = Vec::new();
+        for (key, group) in &groups {
+            for mut found in Topic::ALL
+                .into_iter()
+                .filter_map(|topic| lag(key, group, topic, &bounds))
+            {
+                if is_restored {
+                    // Without the size of a gap the lag is unknown.
+                    let Some(gaps) = self.restore_gaps(&found, group, &bounds).await else {
+                        continue;
+                    };
+                    found.records = found.records.saturating_sub(gaps);
+                }
+                lags.push(found);
+            }
+        }
+        lags
+    }
+
+    /// The offsets that restores have skipped among those which the group has not read.
+    async fn restore_gaps(&self, lag: &ConsumerLag, group: &FeedGroup, bounds: &Bounds) -> Option<u64> {
+        let (tenant, topic) = (lag.group.tenant, lag.topic);
+        let (feed, mut gaps) = (FeedId { tenant, topic }, 0);
+        for (&(_, shard), cursor) in group.cursors.iter().filter(|((of, _), _)| *of == topic) {
+            let Some(page) = bounds.get(&(feed, shard)) else {
+                continue;
+            };
+            let first = cursor.next.max(page.oldest);
+            if page.end.saturating_sub(first) >= FEED_GAP_MIN {
+                let query = FeedQuery {
+                    shard,
+                    feed,
+                    from: FeedFrom::Backlog(first),
+                    bytes_max: 0,
+                    wait_ms: 0,
+                };
+                gaps += self.feed(query, 0).await.ok()?.from.saturating_sub(first);
+            }
+        }
+        Some(gaps)
     }
 
     fn coordinated_groups(&self) -> Vec<(FeedGroupKey, FeedGroup)> {
