@@ -5,7 +5,10 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
+use actors::id::TenantId;
+use cluster::catalog::Tenants;
+use cluster::quota::{TenantPermit, TenantPool};
+use tokio::sync::{watch, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep_until, Instant};
 
 use super::trouble::Trouble;
@@ -20,22 +23,41 @@ const OF_ROUTE_MAX: usize = 4;
 /// Shared by all routes of a node.
 #[derive(Clone)]
 pub struct Room {
-    batches: Arc<Semaphore>,
-    trials: Arc<Semaphore>,
+    batches: Slots,
+    trials: Slots,
 }
 
-impl Default for Room {
-    fn default() -> Self {
+impl Room {
+    pub fn new(tenants: &watch::Receiver<Arc<Tenants>>) -> Self {
+        let slots = |limit| Slots {
+            all: Arc::new(Semaphore::new(limit)),
+            shares: TenantPool::new(limit, tenants.clone()),
+        };
         Self {
-            batches: Arc::new(Semaphore::new(BATCHES_MAX)),
-            trials: Arc::new(Semaphore::new(TRIALS_MAX)),
+            batches: slots(BATCHES_MAX),
+            trials: slots(TRIALS_MAX),
         }
+    }
+}
+
+/// A limit of the node, of which each tenant has a share.
+#[derive(Clone)]
+struct Slots {
+    all: Arc<Semaphore>,
+    shares: Arc<TenantPool>,
+}
+
+impl Slots {
+    async fn acquire(&self, tenant: TenantId) -> (TenantPermit, OwnedSemaphorePermit) {
+        let share = self.shares.acquire(tenant, 1).await;
+        (share, permit(&self.all).await)
     }
 }
 
 /// The turns of one route.
 pub struct Turns {
     room: Room,
+    tenant: TenantId,
     own: Arc<Semaphore>,
     /// Who has it tries whether the destination is back.
     trial: Arc<tokio::sync::Mutex<()>>,
@@ -44,15 +66,16 @@ pub struct Turns {
 
 /// One batch may be read and sent while this is held.
 pub struct Turn {
-    _room: OwnedSemaphorePermit,
+    _room: (TenantPermit, OwnedSemaphorePermit),
     _own: Option<OwnedSemaphorePermit>,
     trial: Option<OwnedMutexGuard<()>>,
 }
 
 impl Turns {
-    pub fn new(room: Room) -> Self {
+    pub fn new(room: Room, tenant: TenantId) -> Self {
         Self {
             room,
+            tenant,
             own: Arc::new(Semaphore::new(OF_ROUTE_MAX)),
             trial: Arc::default(),
             trouble: Cell::new(None),
@@ -63,7 +86,7 @@ impl Turns {
         loop {
             if self.trouble.get().is_none() {
                 let own = permit(&self.own).await;
-                let room = permit(&self.room.batches).await;
+                let room = self.room.batches.acquire(self.tenant).await;
                 if self.trouble.get().is_none() {
                     return Turn {
                         _room: room,
@@ -76,7 +99,7 @@ impl Turns {
             let Some(trouble) = self.trouble.get() else { continue };
             sleep_until(trouble.until).await;
             return Turn {
-                _room: permit(&self.room.trials).await,
+                _room: self.room.trials.acquire(self.tenant).await,
                 _own: None,
                 trial: Some(trial),
             };
@@ -113,9 +136,25 @@ mod tests {
     use super::*;
 
     #[actix_rt::test]
+    async fn slow_routes_of_one_tenant_leave_slots_for_another() {
+        let create = cluster::catalog::TenantChange::Create {
+            name: "quiet".to_owned(),
+            settings: Default::default(),
+            at: Default::default(),
+        };
+        let tenants = Tenants::default().changed(&create).unwrap();
+        let quiet = tenants.named("quiet").unwrap().id;
+        let room = Room::new(&watch::channel(Arc::new(tenants)).1);
+        let send = |tenant| Turns::new(room.clone(), tenant).next().now_or_never();
+        let slow: Vec<Turn> = std::iter::from_fn(|| send(TenantId::DEFAULT)).collect();
+        assert_eq!(slow.len(), BATCHES_MAX * 3 / 4);
+        assert!(send(quiet).is_some());
+    }
+
+    #[actix_rt::test]
     async fn one_destination_in_trouble_holds_up_no_other() {
-        let room = Room::default();
-        let (away, well) = (Turns::new(room.clone()), Turns::new(room));
+        let room = Room::new(&watch::channel(Arc::default()).1);
+        let [away, well] = [(); 2].map(|()| Turns::new(room.clone(), TenantId::DEFAULT));
         let turns: Vec<Turn> = futures::future::join_all((0..OF_ROUTE_MAX).map(|_| away.next())).await;
         assert!(away.next().now_or_never().is_none(), "a route has its share");
         assert_eq!(turns.iter().filter(|turn| away.failed(turn, None)).count(), 1);
