@@ -37,8 +37,13 @@ impl Bench {
         );
         let path = self.0.path().join("short.toml");
         fs::write(&path, text).unwrap();
+        self.run(&path)
+    }
+
+    /// `drill` is a file, or the name of a shipped drill.
+    fn run(&self, drill: &Path) -> Command {
         let mut command = Command::new(program());
-        command.args(["chaos", "run"]).arg(path).arg("--out").arg(self.out());
+        command.args(["chaos", "run"]).arg(drill).arg("--out").arg(self.out());
         command
             .env("HOLDFAST_WARDEN_STATE", self.0.path().join("state"))
             .env("TMPDIR", self.0.path().join("tmp"))
@@ -107,5 +112,16 @@ fn a_drill_that_is_killed_while_the_cluster_is_lost_leaves_nothing_behind() {
         log.contains("\"installed\"").then_some(()).ok_or(log)
     });
     drop(running);
+    bench.nothing_is_left();
+}
+
+#[test]
+fn a_backup_that_lost_its_full_backups_is_repaired_before_the_cluster_is_lost() {
+    let bench = Bench::new();
+    let ran = bench.run(Path::new("damaged-backup")).output().unwrap();
+    let output = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
+    assert_eq!(ran.status.code(), Some(0), "{output}");
+    let faults = fs::read_to_string(bench.out().join("faults.jsonl")).unwrap();
+    assert!(faults.contains("full backups were deleted"), "{faults}");
     bench.nothing_is_left();
 }

@@ -40,6 +40,17 @@ pub const FAULTS: &[Entry] = &[
     ),
     depot("depot.full", "the depot takes nothing more from the node", &[]),
     Entry {
+        id: "backup.objects_lost",
+        family: "backup",
+        does: "every full backup is deleted from the store",
+        mechanism: Files,
+        scope: Cluster,
+        needs: "a cluster that the drill itself starts (cluster.backup = true)",
+        heals: "the nodes detect the loss and write new full backups",
+        params: &[],
+        proof: "tests/tests/chaos_disaster.rs",
+    },
+    Entry {
         id: "cluster.lost",
         family: "backup",
         does: "kill -9 of all nodes at once, and all their directories are gone",

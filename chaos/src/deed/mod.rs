@@ -4,6 +4,7 @@
 //! A fault of the catalogue is one deed or several (a partition is a lease on each node). A deed
 //! names its node; who that is was decided by whoever ordered it.
 
+mod backup_loss;
 mod certificates;
 pub mod disaster;
 mod files;
@@ -100,6 +101,8 @@ pub enum Deed {
     },
     /// All nodes and all their data.
     LoseAll,
+    /// Every full backup in the store.
+    DeleteFullBackups,
     /// Syncs that do nothing, and then no power.
     SyncLies {
         node: u64,
@@ -335,6 +338,7 @@ impl Doing {
                 path: files::filler(site)?,
             }]),
             Deed::PowerCut { .. } => files::mirror(site, 1).and_then(|_| local(vec![Undo::StartAll])),
+            Deed::DeleteFullBackups => disaster::depot(site).map(|_| Vec::new()),
             Deed::LoseAll => disaster::depot(site).and_then(|_| local(vec![Undo::Restore])),
             Deed::SyncLies { node } => {
                 let mirror = files::mirror(site, *node)?;
@@ -399,6 +403,7 @@ impl Doing {
             Deed::OldCopy { node } => files::old_copy(site, node),
             Deed::Fill => files::fill(site),
             Deed::PowerCut { torn_seed } => files::power_cut(site, torn_seed),
+            Deed::DeleteFullBackups => backup_loss::delete_full_backups(site),
             Deed::LoseAll => disaster::lose(site),
             Deed::SyncLies { node } => files::sync_lies(site, node),
             Deed::ClockAtStart { node, ms } => files::clock_at_start(site, node, ms),

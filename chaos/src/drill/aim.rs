@@ -152,6 +152,7 @@ fn is_whole_cluster(kind: &str) -> bool {
             "power.cut"
                 | "disk.fill"
                 | "cluster.lost"
+                | "backup.objects_lost"
                 | "operator.leader_shuffle"
                 | "operator.add_node"
                 | "operator.two_changes"
@@ -284,6 +285,7 @@ fn deed(planned: &Planned, node: u64) -> Deed {
         "power.cut" => Deed::PowerCut {
             torn_seed: (word(planned, "unsynced") == "torn").then_some(planned.seed),
         },
+        "backup.objects_lost" => Deed::DeleteFullBackups,
         "cluster.lost" => Deed::LoseAll,
         "certificate.rotate" => Deed::Recertify,
         "certificate.foreign" => Deed::Foreign { node },

@@ -23,6 +23,7 @@ pub const ALL: &[(&str, &str)] = &[
         "restore-after-disaster",
         include_str!("../../drills/restore-after-disaster.toml"),
     ),
+    ("damaged-backup", include_str!("../../drills/damaged-backup.toml")),
     ("bit-rot", include_str!("../../drills/bit-rot.toml")),
     ("late-return", include_str!("../../drills/late-return.toml")),
     ("forgotten-vote", include_str!("../../drills/forgotten-vote.toml")),

@@ -21,7 +21,7 @@ use crate::reached::{self, BaseNote, Reached};
 use crate::retention;
 
 /// Intervals between two checks of an intact backup.
-const CHECK_INTERVALS: u32 = 6;
+const CHECK_INTERVALS: u32 = 3;
 /// Log objects after a full backup, beyond which a new one is written. Bounds this check, and the start of a restore.
 const LOG_OBJECTS_MAX: usize = 20_000;
 
