@@ -48,6 +48,7 @@ pub async fn who(config: &NodeConfig) -> Result<Who, ServeError> {
         Some(id) if config.cluster.join.is_empty() => {
             misplaced_data::check(config)?;
             begin::check(config)?;
+            misplaced_data::warn_if_backups_exist(config);
             Ok(Who {
                 id,
                 shards: config.cluster.shards,

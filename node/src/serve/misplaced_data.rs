@@ -5,6 +5,8 @@
 use std::path::Path;
 
 use cluster::storage::identity::{Identity, UNFINISHED};
+use node_backup::library::histories;
+use node_backup::{configured, Depot};
 use node_base::config::NodeConfig;
 use node_cli::environment::load_without_data_dir_override;
 use node_cli::systemd;
@@ -29,6 +31,28 @@ pub fn check(config: &NodeConfig) -> Result<(), ServeError> {
         }),
         None => Ok(()),
     }
+}
+
+/// For a founder that starts empty. It cannot be refused: it may be a late founder, or share its id with another cluster.
+pub fn warn_if_backups_exist(config: &NodeConfig) {
+    let Some(settings) = configured::depot(config) else {
+        return;
+    };
+    let cluster_id = config.cluster.id.clone();
+    actix_rt::spawn(async move {
+        // The backup service reports a store that fails.
+        let Ok(Ok(store)) = tokio::task::spawn_blocking(move || Depot::open(&settings)).await else {
+            return;
+        };
+        let backups = histories(&store, Some(&cluster_id)).await.unwrap_or_default();
+        if !backups.is_empty() {
+            tracing::warn!(
+                backups = backups.len(),
+                "starting with an empty data directory although this cluster id has backups; if the cluster was \
+                 lost, stop the node, move its data directory away and restore it (docs/backup.md)"
+            );
+        }
+    });
 }
 
 fn holds_data_of(dir: &Path, config: &NodeConfig) -> bool {
