@@ -56,9 +56,19 @@ pub struct Place {
     pub next: u64,
     /// Where the feed ended when somebody last looked.
     pub end: u64,
+    /// Offsets before `end` that restores have skipped, as last measured.
+    pub gaps: u64,
     pub told: Told,
     /// The group says something else.
     pub is_changed: bool,
+}
+
+impl Place {
+    /// Records that the route has not read. Gaps that no longer fit before the end have been passed.
+    fn lag(&self) -> u64 {
+        let distance = self.end.saturating_sub(self.next);
+        distance.checked_sub(self.gaps).unwrap_or(distance)
+    }
 }
 
 pub struct Figures {
@@ -195,7 +205,7 @@ impl Route {
     /// Tells the metrics how many records are still to be looked at.
     pub fn tell_behind(&self) {
         let places = self.places.borrow();
-        let behind: u64 = places.values().map(|place| place.end.saturating_sub(place.next)).sum();
+        let behind: u64 = places.values().map(Place::lag).sum();
         self.figures.behind.set(behind as f64);
         let blocked = places
             .values()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actors::id::{DeviceId, ShardId};
 use actors::ports::CallError;
-use cluster::api::{FeedFrom, FeedPage, FeedQuery};
+use cluster::api::{FeedFrom, FeedPage, FeedQuery, FEED_GAP_MIN};
 use node_base::route::shortened;
 use node_kafka::records::Source;
 use tokio::time::sleep;
@@ -99,8 +99,10 @@ impl Carrier {
     async fn waits(&mut self) -> bool {
         match self.read(self.route.next(self.shard), 1, WAIT).await {
             Ok(page) => {
-                self.route.change(self.shard, |place| place.end = page.end);
                 let next = self.route.next(self.shard);
+                let gaps = self.restore_gaps(next.max(page.oldest), page.end).await;
+                self.route
+                    .change(self.shard, |place| (place.end, place.gaps) = (page.end, gaps));
                 page.next() != next || next > page.upcoming
             }
             Err(_) => {
@@ -108,6 +110,23 @@ impl Carrier {
                 false
             }
         }
+    }
+
+    /// The offsets between `first` and `end` that restores have skipped; 0 also if the shard does not answer.
+    async fn restore_gaps(&self, first: u64, end: u64) -> u64 {
+        let backend = &self.route.backend;
+        if end.saturating_sub(first) < FEED_GAP_MIN || backend.definitions().restore_revision().is_none() {
+            return 0;
+        }
+        let query = FeedQuery {
+            shard: self.shard,
+            feed: self.route.feed(),
+            from: FeedFrom::Backlog(first),
+            bytes_max: 0,
+            wait_ms: 0,
+        };
+        let page = backend.feed(query, self.attempt).await;
+        page.map_or(0, |page| page.from.saturating_sub(first))
     }
 
     fn wanted(&self) -> Wanted<'_> {
