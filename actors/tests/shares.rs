@@ -690,3 +690,18 @@ fn configurations_of_a_disabled_tenant_change_no_twin() {
     story.tend();
     assert_eq!(story.desired_changes, 0);
 }
+
+#[test]
+fn a_device_gets_time_to_reconnect_after_its_tenant_is_enabled() {
+    let mut story = Story::new();
+    story.connect();
+    story.job(order(desired(r#"{"interval":5}"#)));
+    story.now = story.now.plus_millis(2 * HOUR_MS);
+    story.standing.tenant_changed.insert(TenantId::DEFAULT, story.now);
+    story.stand();
+    story.tend();
+    assert!(story.state.shares().of(JOB).is_some());
+    story.now = story.now.plus_millis(actors::rules::RECONNECT_GRACE_MS + 1);
+    story.tend();
+    assert!(story.state.shares().of(JOB).is_none(), "it is silent");
+}

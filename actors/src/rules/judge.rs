@@ -19,7 +19,7 @@ use crate::id::DeviceKey;
 use crate::time::{Steps, Timestamp};
 
 /// The longest time that devices get to reconnect after their tenant was enabled.
-const RECONNECT_GRACE_MS: u64 = 300_000;
+pub const RECONNECT_GRACE_MS: u64 = 300_000;
 
 /// What follows from `happened`, which `state` has taken in; it takes in what follows as well. `is_asked`: look at
 /// everything, though nothing has happened.

@@ -29,7 +29,7 @@ pub use deferred::release_deferred;
 pub use doubts::Doubts;
 pub use given::{On, Rule};
 pub use group::{devices_of, id_of as group_id, is_group, merged, GroupVerdict, GroupWindow};
-pub use judge::follow;
+pub use judge::{follow, RECONNECT_GRACE_MS};
 pub use scene::Memo;
 pub use table::Table;
 pub use track::{Dead, Head, Owed, Pane, Settled, Track, TrackMoved, Tracks, Untimely};

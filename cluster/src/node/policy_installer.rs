@@ -66,6 +66,7 @@ impl PolicyInstaller {
         (book.is_behind, book.disabled) = (is_behind, disabled);
         for tenant in tenants.all() {
             book.set_tenant_changed(tenant.id, tenant.updated);
+            standing.tenant_changed.insert(tenant.id, tenant.updated);
         }
 
         let version = CatalogVersion {

@@ -134,10 +134,10 @@ impl Door {
         let password = password.trim();
         self.check_available()?;
         let reader = match user == CONNECTION_STRING {
-            true => self.by_policy(password)?,
-            false => self.by_token(user, password)?,
+            true => self.by_policy(password),
+            false => self.by_token(user, password),
         };
-        self.check(reader)
+        self.check(reader.map_err(|denied| self.unless_overdue(denied))?)
     }
 
     /// By a signature that a shared access policy's key made, and until when it counts.
@@ -158,8 +158,16 @@ impl Door {
             signature: token.signature.clone(),
             expires_at: token.expires_at,
         };
-        let reader = self.judged(host, name, &proof)?;
-        self.check(reader)
+        let reader = self.judged(host, name, &proof);
+        self.check(reader.map_err(|denied| self.unless_overdue(denied))?)
+    }
+
+    /// While catalog changes are overdue, credentials that are unknown here may be new ones.
+    fn unless_overdue(&self, denied: Refused) -> Refused {
+        match self.backend.hears_catalog() {
+            true => denied,
+            false => Refused::Unavailable,
+        }
     }
 
     /// # Errors

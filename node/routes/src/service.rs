@@ -155,6 +155,8 @@ impl Office {
         let backend = self.config.backend.clone();
         // Before that a route may be known here that was deleted long ago.
         if !backend.serves_devices() || !backend.has_feeds() || backend.quarantine().is_some() {
+            // Routes that already run here leave their shards to the nodes that take them over.
+            self.led.send_if_modified(|led| !std::mem::take(led).is_empty());
             return;
         }
         if backend.rules().restore().is_paused() {

@@ -16,7 +16,7 @@ use crate::device::{
     SectionWrite, Session, Status, WriteMode,
 };
 use crate::expr::Expr;
-use crate::rules::Settled;
+use crate::rules::{Settled, RECONNECT_GRACE_MS};
 use crate::time::Timestamp;
 
 /// Before something is tried again that the device had no time or room for.
@@ -595,6 +595,15 @@ impl<'a> Scratch<'a> {
         let since = if why == share.why { share.since } else { self.now() };
         let pause_end = self.context.policy.rules.restore().pause_end(self.now());
         let silence = since.max(pause_end).plus_millis(u64::from(order.silence_secs) * 1000);
+        // The devices of a tenant that was disabled get time to reconnect.
+        let changed = self
+            .context
+            .policy
+            .standing
+            .tenant_changed
+            .get(&self.context.key.tenant);
+        let grace_ms = (u64::from(order.silence_secs) * 1000).min(RECONNECT_GRACE_MS);
+        let silence = changed.map_or(silence, |at| silence.max(at.plus_millis(grace_ms)));
         let is_message = matches!(order.work, Work::Message { .. });
         let due = match (why, share.due) {
             (Why::Called, Some(due)) => due,

@@ -151,6 +151,8 @@ pub struct Standing {
     pub is_behind: bool,
     /// Disabled tenants. Their jobs and configurations change no device.
     pub disabled: BTreeSet<TenantId>,
+    /// When each tenant was last changed, and so perhaps enabled again.
+    pub tenant_changed: BTreeMap<TenantId, Timestamp>,
 }
 
 impl PartialEq for Standing {
