@@ -84,7 +84,7 @@ impl InventoryChecker {
     async fn check(&mut self, desk: &Desk, history: &History) -> Result<(), DepotError> {
         // Before the listing, so that these full backups must be in it.
         let expected = complete_bases(desk);
-        let mut survey = survey_cached(&desk.depot, history, Scope::Moment(None), &self.cache).await?;
+        let mut survey = survey_cached(&desk.depot, history, Scope::Moment(None), Some(&self.cache)).await?;
         survey.assumed.clear();
         let gaps = reached::groups(survey.shard_count).filter(|shard| survey.has_gap(*shard));
         let gaps: BTreeSet<ShardId> = gaps.collect();

@@ -578,3 +578,13 @@ fn a_log_object_is_not_rewritten_without_bound() {
     }
     assert!(uploaded < 5 << 20, "{uploaded}");
 }
+
+#[tokio::test]
+async fn damage_in_a_log_object_affects_only_the_shard_whose_entries_it_hits() {
+    let (plant, store, dir) = begin();
+    let depot = store.depot();
+    let log = closed_log(&plant, &depot, dir.path()).await;
+    flip_bit(&depot, &log).await;
+    let found = verify(&depot, &history(), &mut |_| {}).await.unwrap();
+    assert_eq!((found.damaged.len(), found.holes.len()), (1, 1), "{found:?}");
+}

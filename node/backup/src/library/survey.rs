@@ -65,7 +65,7 @@ pub struct Survey {
     /// By time.
     pub logs: Vec<LogFile>,
     pub reached: Vec<Reached>,
-    /// Objects that are known to be damaged or missing. They are not in the lists above.
+    /// Objects that are known to be damaged or missing. The lists above hold at most their intact part.
     pub damaged: Vec<DepotError>,
     /// For shards whose progress file is lost: the assumption that their log is complete.
     pub assumed: Vec<Claim>,
@@ -79,14 +79,15 @@ pub(crate) type LogCache = BTreeMap<String, LogFile>;
 /// # Errors
 /// The depot did not answer. Damage is none.
 pub async fn survey(depot: &Depot, history: &History, scope: Scope) -> Result<Survey, DepotError> {
-    survey_cached(depot, history, scope, &LogCache::new()).await
+    survey_cached(depot, history, scope, None).await
 }
 
+/// With a `cache`, as in the periodic check, a damaged log object is left out as a whole instead of being read again.
 pub(crate) async fn survey_cached(
     depot: &Depot,
     history: &History,
     scope: Scope,
-    cache: &LogCache,
+    cache: Option<&LogCache>,
 ) -> Result<Survey, DepotError> {
     let mut survey = Survey::default();
     // Before the objects, so that what these documents tell of is there.
@@ -137,8 +138,28 @@ pub(crate) async fn survey_cached(
 }
 
 impl Survey {
-    /// Stops relying on the object that `error` names.
-    pub fn exclude(&mut self, error: DepotError) {
+    /// Stops relying on the object that `error` names, except for the intact frames of a log object.
+    ///
+    /// # Errors
+    /// The store did not answer.
+    pub async fn exclude_damage(&mut self, depot: &Depot, error: DepotError) -> Result<(), DepotError> {
+        let mut logs = self.logs.iter().enumerate();
+        let found = logs.find(|(_, log)| Some(log.object.as_str()) == error.lost_object());
+        let found = found.map(|(index, log)| (index, log.clone()));
+        self.exclude(error);
+        let Some((index, log)) = found else { return Ok(()) };
+        let listed = Listed {
+            name: log.object,
+            bytes: log.bytes,
+            written: log.modified,
+        };
+        if let Some(intact) = intact_part(depot, &listed, log.name).await? {
+            self.logs.insert(index, intact);
+        }
+        Ok(())
+    }
+
+    fn exclude(&mut self, error: DepotError) {
         let Some(object) = error.lost_object() else { return };
         self.logs.retain(|log| log.object != object);
         self.bases.retain(|_, bases| {
@@ -213,25 +234,30 @@ impl Survey {
         depot: &Depot,
         listed: &[Listed],
         report: &DamageReport,
-        cache: &LogCache,
+        cache: Option<&LogCache>,
     ) -> Result<(), DepotError> {
         let logs = listed
             .iter()
             .filter_map(|listed| Some((listed, LogName::parse(&listed.name)?)));
-        let ends = stream::iter(logs).map(|(listed, name)| async move {
+        let ends = stream::iter(logs.clone()).map(|(listed, name)| async move {
             if let Some(error) = known_damage(listed, report) {
                 return Err(error);
             }
-            match cache.get(&listed.name) {
+            match cache.and_then(|cache| cache.get(&listed.name)) {
                 Some(log) if (log.bytes, log.modified) == (listed.bytes, listed.written) => Ok(log.clone()),
                 _ => Ok(log_file(listed, name, &log::contents(depot, &listed.name).await?)),
             }
         });
         let ends: Vec<Result<LogFile, DepotError>> = ends.buffered(READS_MAX).collect().await;
-        for end in ends {
+        for ((listed, name), end) in logs.zip(ends) {
             match end {
                 Ok(log) => self.logs.push(log),
-                Err(error @ DepotError::Damaged { .. }) => self.damaged.push(error),
+                Err(error @ DepotError::Damaged { .. }) => {
+                    self.damaged.push(error);
+                    if cache.is_none() && listed.bytes > 0 {
+                        self.logs.extend(intact_part(depot, listed, name).await?);
+                    }
+                }
                 // Its time had come since it was listed.
                 Err(DepotError::Missing(_)) => {}
                 Err(error) => return Err(error),
@@ -335,6 +361,25 @@ impl Survey {
         }
         None
     }
+}
+
+/// A damaged log object without its damaged frames; `None` if its index cannot be read.
+async fn intact_part(depot: &Depot, listed: &Listed, name: LogName) -> Result<Option<LogFile>, DepotError> {
+    let mut contents = match log::contents(depot, &listed.name).await {
+        Ok(contents) => contents,
+        Err(error) if error.lost_object().is_some() => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    contents.spans.retain(|span| span.range().end <= listed.bytes);
+    let ranges: Vec<_> = contents.spans.iter().map(log::Span::range).collect();
+    let frames = depot.ranges(&listed.name, &ranges).await?;
+    let mut frames = frames.iter();
+    contents.spans.retain(|span| {
+        frames
+            .next()
+            .is_some_and(|frame| log::open_entries(span, frame).is_ok())
+    });
+    Ok(Some(log_file(listed, name, &contents)))
 }
 
 /// Damage that is known without reading the object. Stores answer a range request for an empty object with an error.

@@ -81,7 +81,7 @@ pub async fn verify(depot: &Depot, history: &History, told: &mut dyn FnMut(Progr
                 checked.entries += object.entries;
                 checked.roots.extend(object.roots);
             }
-            Err(error @ DepotError::Damaged { .. }) => survey.exclude(error),
+            Err(error @ DepotError::Damaged { .. }) => survey.exclude_damage(depot, error).await?,
             // It has expired since it was listed.
             Err(DepotError::Missing(_)) => {}
             Err(error) => return Err(error),

@@ -17,9 +17,9 @@ pub(super) struct RestoreSource {
     pub is_pinned: bool,
     pub survey: Survey,
     pub plan: Plan,
-    /// Objects that passed verification.
+    /// Objects that were verified, with either result.
     verified: BTreeSet<String>,
-    /// Objects that failed it.
+    /// Objects that failed verification.
     failed: Vec<DepotError>,
 }
 
@@ -53,7 +53,9 @@ impl RestoreSource {
         }
         self.survey = survey(&self.order.depot, &self.order.history, Scope::All).await?;
         loop {
-            self.failed.iter().for_each(|error| self.survey.exclude(error.clone()));
+            for error in &self.failed {
+                self.survey.exclude_damage(&self.order.depot, error.clone()).await?;
+            }
             let to = self.is_pinned.then_some(self.plan.at).or(self.order.to);
             match self.survey.plan(to) {
                 Ok(plan) => self.plan = plan,
@@ -84,12 +86,11 @@ impl RestoreSource {
         let failed_before = self.failed.len();
         for object in objects {
             match check_object(&self.order.depot, &object).await {
-                Ok(()) => {
-                    self.verified.insert(object);
-                }
+                Ok(()) => {}
                 Err(error) if error.lost_object() == Some(object.as_str()) => self.failed.push(error),
                 Err(error) => return Err(error),
             }
+            self.verified.insert(object);
         }
         Ok(self.failed.len() > failed_before)
     }
@@ -114,7 +115,7 @@ impl RestoreSource {
                     "{error}; without this progress file the restore cannot confirm that the newest log objects are present"
                 ));
             } else if self.failed.iter().any(|failed| failed.lost_object() == Some(object)) {
-                warnings.push(format!("{error}; the restore did not use it"));
+                warnings.push(format!("{error}; the restore did not use the damaged data"));
             }
         }
         let reported = reached::restorable(&self.survey.reached);
