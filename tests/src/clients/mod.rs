@@ -8,11 +8,8 @@ pub mod dev;
 pub mod events;
 pub mod founders;
 pub mod http;
-<<<<<<< HEAD
 pub mod kafka;
-=======
 pub mod lab;
->>>>>>> fa7f419c (build: need only Rust and the C++ tools to build)
 pub mod mailbox;
 pub mod node;
 pub mod python;
