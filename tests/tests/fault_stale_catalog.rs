@@ -167,7 +167,7 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
         matches!(leaked.status("session"), 401 | 503)
     });
     let ended = cluster.runtime().block_on(events.bytes());
-    assert!(!ended.is_err_and(|error| error.is_timeout()), "live events go on");
+    assert!(!ended.is_err_and(|error| error.is_timeout()), "live events continue");
     eventually_true("the far node has the stop or says that it is behind", PATIENCE, || {
         is_unfit(&cluster, far, "catalog_behind") || leaked.status("session") == 401
     });

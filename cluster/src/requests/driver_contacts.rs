@@ -8,7 +8,7 @@ use std::time::Duration;
 use actors::id::ShardId;
 use tokio::time::Instant;
 
-/// How long a shard goes on with its jobs after the driver's last read.
+/// How long a shard continues its jobs after the driver's last read.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]

@@ -1,5 +1,5 @@
 //! Evaluates group rules when one of their windows has ended: adds up the sums of all shards, and sends the verdicts
-//! to the actors that stand for the groups. A window waits for an unavailable shard and is evaluated late, in order.
+//! to the actors that represent the groups. A window waits for an unavailable shard and is evaluated late, in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

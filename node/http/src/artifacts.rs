@@ -410,7 +410,12 @@ fn linked(images: &Handout, request: &HttpRequest, id: &str) -> Result<(TenantId
         until: until.and_then(|text| text.parse().ok()).unwrap_or(0),
         signature: sig.unwrap_or_default(),
     };
-    let (tenant, size) = images.judge(&link, now()).map_err(not_given)?;
+    let app = request.app_data::<web::Data<App>>().expect("the server registers it");
+    let (tenant, size) = images.judge(&link, now()).map_err(|refusal| match refusal {
+        // The image may be newer than this node's catalog.
+        NotGiven::Missing | NotGiven::Changed if !app.backend.caught_up() => super::stale_catalog::not_current(),
+        refusal => not_given(refusal),
+    })?;
     Ok((tenant, id, size))
 }
 
