@@ -326,9 +326,12 @@ fn an_isolated_or_starting_node_gives_retryable_errors() {
     let cluster = cluster(3);
     let (admin, node) = (cluster.http(1), cluster.node(1));
     let token = create_token(&admin, None, json!({"role": "auditor"})).secret;
-    let connections = eventually("the node knows the token", || {
-        kafka(&node, &token).ok().map(|_| Connections::open(&node, &token))
-    });
+    // Another node accepts a new token at once.
+    assert_ne!(
+        kafka(&cluster.node(3), &token).err(),
+        Some(Some(SASL_AUTHENTICATION_FAILED))
+    );
+    let connections = Connections::open(&node, &token);
     let lease = json!({"fault": {"kind": "link.drop", "peer": "*"}, "ttl_ms": 120_000});
     let installed = admin.send("PUT", "/api/v1/chaos/leases/isolate", &[], lease.to_string());
     assert!(installed.status < 300);

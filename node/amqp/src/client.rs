@@ -7,12 +7,13 @@ use actors::id::{DeviceId, TenantId};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use node_base::access::operation::Operation;
-use node_base::readers::ConnectionPermit;
+use node_base::readers::{ConnectionPermit, Reader as Signed, Refused};
 use tokio::sync::mpsc;
 
 use super::access::Grant;
 use super::address::{self, Address, Part};
 use super::connection::Shared;
+use super::desks::TokenRequest;
 use super::device::mqtt::Way;
 use super::device::{Device, FromDevice};
 use super::events::reading::{Page, Reading};
@@ -78,6 +79,8 @@ pub enum Note {
         settled: bool,
         result: Result<(), Error>,
     },
+    /// A token was checked against the latest catalog.
+    TokenChecked(Box<(TokenRequest, Result<Signed, Refused>)>),
     /// An answer to a question at a desk.
     Answer {
         channel: u16,
@@ -107,6 +110,8 @@ pub struct Client {
     pub output: Vec<u8>,
     /// Wrong tokens.
     pub refusals: u32,
+    /// Tokens that wait for the latest catalog.
+    pub token_checks: u32,
     /// Counts devices that signed in.
     pub incarnation: u64,
     /// What devices are told comes here.
@@ -131,6 +136,7 @@ impl Client {
             notes: FuturesUnordered::new(),
             output: Vec::new(),
             refusals: 0,
+            token_checks: 0,
             incarnation: 0,
             told,
             is_over: false,
@@ -492,6 +498,11 @@ impl Client {
                 message,
             } => {
                 self.answer(channel, (desk, reply_to.as_deref()), *message);
+            }
+            Note::TokenChecked(checked) => {
+                self.token_checks -= 1;
+                let (request, verdict) = *checked;
+                self.answer_token(request, verdict);
             }
             Note::Outcomes { at, told } => self.take_outcomes(at, told),
         }

@@ -276,7 +276,7 @@ async fn sign_in<S: AsyncRead + AsyncWrite + Unpin>(
     let signed = match sasl::init(&frame.body)? {
         Said::Nothing => In::Later,
         Said::Unknown => In::Refused,
-        Said::Plain(plain, host) => match by_password(shared, &plain, host.as_deref()) {
+        Said::Plain(plain, host) => match by_password(shared, &plain, host.as_deref()).await {
             Some(Ok(signed)) => In::As(signed.into()),
             Some(Err(Refused::Unavailable)) => In::Unavailable,
             Some(Err(_)) | None => {
@@ -296,14 +296,19 @@ async fn sign_in<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// With a token of the cluster, or with a shared access policy and its key. `None`: the message is malformed.
-fn by_password(shared: &Shared, plain: &[u8], host: Option<&str>) -> Option<Result<Signed, Refused>> {
+async fn by_password(shared: &Shared, plain: &[u8], host: Option<&str>) -> Option<Result<Signed, Refused>> {
     let mut parts = plain.splitn(3, |byte| *byte == 0).skip(1);
     let mut text = || parts.next().and_then(|part| std::str::from_utf8(part).ok());
     let (user, password) = (text()?, text()?);
     if shared.door.is_token(password) {
-        return Some(shared.door.let_in(user, password));
+        return Some(shared.door.authenticate(|door| door.let_in(user, password)).await);
     }
     let host = host.unwrap_or_default();
     let string = format!("HostName={host};SharedAccessKeyName={user};SharedAccessKey={password}");
-    Some(shared.door.let_in("$ConnectionString", &string))
+    Some(
+        shared
+            .door
+            .authenticate(|door| door.let_in("$ConnectionString", &string))
+            .await,
+    )
 }

@@ -1,11 +1,12 @@
 //! The two nodes that answer questions: `$cbs` takes tokens, `$management` says what event hubs there are.
 
+use actors::time::Timestamp;
 use cluster::audit::{Kind, CLUSTER};
 use node_base::access::operation::Operation;
 use node_base::audit::Told;
 use node_base::clock::now;
 use node_base::identity::sas;
-use node_base::readers::Refused;
+use node_base::readers::{Door, Reader, Refused};
 
 use super::access::{self, Grant};
 use super::client::{status, Client, Desk, Note};
@@ -16,6 +17,14 @@ use super::wire::{Body, Message, Value};
 const PUT_TOKEN: &str = "put-token";
 /// Wrong tokens of one connection.
 const REFUSALS_MAX: u32 = 10;
+
+/// A put-token request, and the scope of its token.
+pub struct TokenRequest {
+    channel: u16,
+    question: Message,
+    path: String,
+    expires: Option<Timestamp>,
+}
 
 impl Client {
     pub fn asked(&mut self, channel: u16, desk: Desk, question: Message) {
@@ -46,7 +55,36 @@ impl Client {
             let device = device.as_str().to_owned();
             return self.sign_device_in(device, host, told, (channel, question));
         }
-        let (code, why) = match self.judge(&told, signature) {
+        let door = self.shared.door.clone();
+        let verdict = let_in(&door, &told, signature.as_ref());
+        let request = TokenRequest {
+            channel,
+            question,
+            path: signature
+                .as_ref()
+                .map(|token| below(&token.resource))
+                .unwrap_or_default(),
+            expires: signature.as_ref().map(|token| token.expires_at),
+        };
+        // A valid token takes effect before the next frame. Others are checked again, a bounded number at a time.
+        if !matches!(verdict, Err(Refused::Denied(_))) || self.token_checks >= REFUSALS_MAX {
+            return self.answer_token(request, verdict);
+        }
+        self.token_checks += 1;
+        self.notes.push(Box::pin(async move {
+            let verdict = door.authenticate(|door| let_in(door, &told, signature.as_ref())).await;
+            Note::TokenChecked(Box::new((request, verdict)))
+        }));
+    }
+
+    pub fn answer_token(&mut self, request: TokenRequest, verdict: Result<Reader, Refused>) {
+        let TokenRequest {
+            channel,
+            question,
+            path,
+            expires,
+        } = request;
+        let (code, why) = match verdict.and_then(|signed| self.grant(Grant { signed, path, expires })) {
             Ok(()) => (200, "OK".to_owned()),
             Err(Refused::Denied(why)) => {
                 self.note_refusal();
@@ -56,26 +94,7 @@ impl Client {
             Err(retryable) => return self.close(access::error(&retryable)),
         };
         let answer = status(&question, code, &why, Value::Null);
-        self.answer(channel, (Desk::Cbs, reply_to.as_deref()), answer);
-    }
-
-    fn judge(&mut self, told: &str, signature: Option<sas::Token>) -> Result<(), Refused> {
-        let door = self.shared.door.clone();
-        let (signed, path, expires) = match signature {
-            Some(token) => {
-                let signed = door.let_in_signed(&token)?;
-                (signed, below(&token.resource), Some(token.expires_at))
-            }
-            None if door.is_token(told) => {
-                let signed = door.let_in("", told)?;
-                (signed, String::new(), None)
-            }
-            None => {
-                let why = "that is neither a shared access signature nor a token of this cluster";
-                return Err(Refused::Denied(why.to_owned()));
-            }
-        };
-        self.grant(Grant { signed, path, expires })
+        self.answer(channel, (Desk::Cbs, question.properties.reply_to.as_deref()), answer);
     }
 
     /// For the audit log; too many of them end the connection.
@@ -123,6 +142,17 @@ impl Client {
                 message: Box::new(status(&question, code, &why, body)),
             }
         }));
+    }
+}
+
+fn let_in(door: &Door, token: &str, signature: Option<&sas::Token>) -> Result<Reader, Refused> {
+    match signature {
+        Some(signature) => door.let_in_signed(signature),
+        None if door.is_token(token) => door.let_in("", token),
+        None => {
+            let why = "that is neither a shared access signature nor a token of this cluster";
+            Err(Refused::Denied(why.to_owned()))
+        }
     }
 }
 

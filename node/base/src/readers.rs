@@ -4,6 +4,7 @@
 //! cluster's own tokens. Azure's clients say `$ConnectionString` and send theirs as the password.
 
 use std::sync::{Arc, RwLock};
+use std::time::Duration;
 
 use actors::device::{Key, Policy, Proof};
 use actors::id::TenantId;
@@ -27,6 +28,8 @@ use crate::tenant_pool::{TenantPool, TenantSlot};
 const CONNECTION_STRING: &str = "$ConnectionString";
 /// What every token begins with, also one that was copied in part.
 const TOKEN: &str = "hft-";
+/// How long an unknown credential waits for the catalog's latest changes.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Somebody who may read the feeds of a tenant.
 #[derive(Clone, Debug)]
@@ -107,6 +110,19 @@ pub struct Door {
 }
 
 impl Door {
+    /// Runs one of the `let_in` methods, and repeats it with the latest catalog before it denies access: the credential
+    /// may have been created a moment ago, at another node.
+    ///
+    /// # Errors
+    /// As `let_in`; `Unavailable` if the catalog cannot be confirmed.
+    pub async fn authenticate(&self, let_in: impl Fn(&Self) -> Result<Reader, Refused>) -> Result<Reader, Refused> {
+        match let_in(self) {
+            Err(Refused::Denied(_)) if self.backend.sync_catalog(SYNC_TIMEOUT).await => let_in(self),
+            Err(Refused::Denied(_)) => Err(Refused::Unavailable),
+            result => result,
+        }
+    }
+
     /// By what SASL PLAIN sends: `[who else] NUL user NUL password`.
     ///
     /// # Errors

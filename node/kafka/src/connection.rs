@@ -174,7 +174,7 @@ async fn authenticate(
     plain: &[u8],
     peer: SocketAddr,
 ) -> Result<Result<(Signed, ConnectionPermit), String>, Ended> {
-    let signed = shared.door.let_in_plain(plain);
+    let signed = shared.door.authenticate(|door| door.let_in_plain(plain)).await;
     match signed.and_then(|signed| signed.authorize(Operation::ReadFeed).map(|()| signed)) {
         Ok(signed) => {
             let permit = shared.door.admit(signed.tenant, &shared.connections).await?;

@@ -88,7 +88,8 @@ pub(super) async fn let_in(
         return Err((protocol, NoEntry::BadAuthMethod));
     }
     let password = std::str::from_utf8(request.password.as_deref().unwrap_or_default()).unwrap_or_default();
-    let signed = door.let_in(request.username.as_deref().unwrap_or_default(), password);
+    let user = request.username.as_deref().unwrap_or_default();
+    let signed = door.authenticate(|door| door.let_in(user, password)).await;
     let signed = match signed.and_then(|signed| signed.authorize(Operation::ReadFeed).map(|()| signed)) {
         Ok(signed) => signed,
         Err(Refused::Unavailable) => return Err((protocol, NoEntry::Unavailable)),
