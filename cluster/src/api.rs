@@ -28,8 +28,8 @@ pub use dead_letters::{
     DeadLetterQuery, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
 pub use feed::{
-    FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FeedRun, CURSOR_NOTE_BYTES_MAX,
-    FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX,
+    partition_lag, FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FeedRun,
+    CURSOR_NOTE_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX,
 };
 pub use live::{Interest, LiveEntry, LiveItem, LivePage, LiveQuery};
 pub use methods::{MethodAnswer, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};

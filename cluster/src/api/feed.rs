@@ -86,6 +86,21 @@ impl FeedPage {
     }
 }
 
+/// Consumer lag in one partition: the records from `next` to `end`. In a restored cluster (`has_gaps`) a long distance
+/// may include a gap, and `read` then counts the records. `None`: that read failed.
+pub async fn partition_lag<E, F: std::future::Future<Output = Result<FeedPage, E>>>(
+    (next, end): (u64, u64),
+    has_gaps: bool,
+    read: impl FnOnce(FeedFrom) -> F,
+) -> Option<u64> {
+    let distance = end.saturating_sub(next);
+    if !has_gaps || distance < FEED_GAP_MIN {
+        return Some(distance);
+    }
+    let page = read(FeedFrom::Backlog(next)).await.ok()?;
+    Some(page.end.saturating_sub(page.from))
+}
+
 /// One shard's feed of the group's tenant.
 pub type FeedPart = (Topic, ShardId);
 
@@ -99,7 +114,7 @@ pub struct FeedCursor {
 }
 
 impl FeedCursor {
-    /// A value of `next` that stands for no offset. Commits can replace cursors, but not remove them.
+    /// A value of `next` that means no offset. Commits can replace cursors, but not remove them.
     pub const UNSET: u64 = u64::MAX;
 }
 

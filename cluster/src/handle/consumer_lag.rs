@@ -7,7 +7,7 @@ use actors::feed::{FeedId, Topic};
 use actors::id::ShardId;
 
 use super::Cluster;
-use crate::api::{FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedQuery, FEED_GAP_MIN};
+use crate::api::{partition_lag, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedQuery, FEED_GAP_MIN};
 
 /// One consumer group on one topic, summed over its shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,76 +16,53 @@ pub struct ConsumerLag {
     pub topic: Topic,
     /// Records after the committed offsets.
     pub records: u64,
-    /// The part of `records` that retention has deleted.
+    /// Records after the committed offsets that retention has deleted.
     pub expired: u64,
 }
 
-type Bounds = BTreeMap<(FeedId, ShardId), FeedPage>;
-
 impl Cluster {
-    /// Proposes nothing and reads nothing while there are no groups. Shards that do not answer are left out of the sums.
+    /// Proposes nothing, and reads nothing while there are no groups. Shards that do not answer are left out of the sums.
     pub async fn consumer_lag(&self) -> Vec<ConsumerLag> {
         let groups = self.coordinated_groups();
-        let partitions: BTreeSet<(FeedId, ShardId)> = groups
-            .iter()
-            .flat_map(|(key, group)| {
-                let tenant = key.tenant;
-                let partitions = group.cursors.keys();
-                partitions.map(move |&(topic, shard)| (FeedId { tenant, topic }, shard))
-            })
-            .collect();
-        let reads = partitions.into_iter().map(|(feed, shard)| async move {
-            let query = FeedQuery {
-                shard,
-                feed,
-                from: FeedFrom::Oldest,
-                bytes_max: 0,
-                wait_ms: 0,
-            };
-            Some(((feed, shard), self.feed(query, 0).await.ok()?))
+        let has_gaps = self.definitions().borrow().restore_revision().is_some();
+        let mut partitions = BTreeSet::new();
+        for (key, group) in &groups {
+            let tenant = key.tenant;
+            partitions.extend(
+                group
+                    .cursors
+                    .keys()
+                    .map(|&(topic, shard)| (FeedId { tenant, topic }, shard)),
+            );
+        }
+        let reads = partitions.into_iter().map(|partition| async move {
+            let page = self.feed(position(partition, FeedFrom::Oldest), 0).await.ok()?;
+            Some((partition, page))
         });
-        let bounds: Bounds = futures::future::join_all(reads).await.into_iter().flatten().collect();
-        let is_restored = self.definitions().borrow().restore_revision().is_some();
+        let pages = futures::future::join_all(reads).await;
+        let bounds: BTreeMap<(FeedId, ShardId), FeedPage> = pages.into_iter().flatten().collect();
         let mut lags = Vec::new();
         for (key, group) in &groups {
-            for mut found in Topic::ALL
-                .into_iter()
-                .filter_map(|topic| lag(key, group, topic, &bounds))
-            {
-                if is_restored {
-                    // Without the size of a gap the lag is unknown.
-                    let Some(gaps) = self.restore_gaps(&found, group, &bounds).await else {
-                        continue;
-                    };
-                    found.records = found.records.saturating_sub(gaps);
+            let tenant = key.tenant;
+            let mut sums = BTreeMap::<Topic, (u64, u64)>::new();
+            for (&(topic, shard), cursor) in &group.cursors {
+                let partition = (FeedId { tenant, topic }, shard);
+                let Some(page) = bounds.get(&partition) else { continue };
+                let read = |from| self.feed(position(partition, from), 0);
+                if let Some(lag) = partition_lag((cursor.next, page.end), has_gaps, read).await {
+                    let sum = sums.entry(topic).or_default();
+                    sum.0 += lag;
+                    sum.1 += expired(cursor.next, page.oldest, has_gaps);
                 }
-                lags.push(found);
             }
+            lags.extend(sums.into_iter().map(|(topic, (records, expired))| ConsumerLag {
+                group: key.clone(),
+                topic,
+                records,
+                expired,
+            }));
         }
         lags
-    }
-
-    /// The offsets that restores have skipped among those which the group has not read.
-    async fn restore_gaps(&self, lag: &ConsumerLag, group: &FeedGroup, bounds: &Bounds) -> Option<u64> {
-        let (tenant, topic) = (lag.group.tenant, lag.topic);
-        let (feed, mut gaps) = (FeedId { tenant, topic }, 0);
-        for (&(_, shard), cursor) in group.cursors.iter().filter(|((of, _), _)| *of == topic) {
-            let Some(page) = bounds.get(&(feed, shard)) else {
-                continue;
-            };
-            let first = cursor.next.max(page.oldest);
-            if page.end.saturating_sub(first) >= FEED_GAP_MIN {
-                let query = FeedQuery {
-                    shard,
-                    feed,
-                    from: FeedFrom::Backlog(first),
-                    bytes_max: 0,
-                    wait_ms: 0,
-                };
-                gaps += self.feed(query, 0).await.ok()?.from.saturating_sub(first);
-            }
-        }
-        Some(gaps)
     }
 
     fn coordinated_groups(&self) -> Vec<(FeedGroupKey, FeedGroup)> {
@@ -103,60 +80,35 @@ impl Cluster {
     }
 }
 
-/// `None`: the group has no offset in this topic whose shard answered.
-fn lag(key: &FeedGroupKey, group: &FeedGroup, topic: Topic, bounds: &Bounds) -> Option<ConsumerLag> {
-    let tenant = key.tenant;
-    let cursors = group.cursors.iter().filter(|((of, _), _)| *of == topic);
-    let (records, expired) = cursors
-        .filter_map(|((_, shard), cursor)| {
-            let page = bounds.get(&(FeedId { tenant, topic }, *shard))?;
-            Some((
-                page.end.saturating_sub(cursor.next),
-                page.oldest.saturating_sub(cursor.next),
-            ))
-        })
-        .reduce(|sum, shard| (sum.0.saturating_add(shard.0), sum.1.saturating_add(shard.1)))?;
-    Some(ConsumerLag {
-        group: key.clone(),
-        topic,
-        records,
-        expired,
-    })
+/// A query for positions only.
+fn position((feed, shard): (FeedId, ShardId), from: FeedFrom) -> FeedQuery {
+    FeedQuery {
+        shard,
+        feed,
+        from,
+        bytes_max: 0,
+        wait_ms: 0,
+    }
+}
+
+/// Deleted records cannot be told from the gap that a restore leaves, so the count is capped in a restored cluster.
+fn expired(next: u64, oldest: u64, has_gaps: bool) -> u64 {
+    let distance = oldest.saturating_sub(next);
+    match has_gaps {
+        true => distance.min(FEED_GAP_MIN),
+        false => distance,
+    }
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
-    use actors::id::TenantId;
-
     use super::*;
-    use crate::api::FeedCursor;
 
     #[test]
-    fn lag_and_expired_records_are_summed_over_shards() {
-        let (tenant, topic) = (TenantId::DEFAULT, Topic::Telemetry);
-        let key = FeedGroupKey {
-            tenant,
-            name: "billing".into(),
-        };
-        let (mut group, mut bounds) = (FeedGroup::default(), Bounds::new());
-        for (shard, next, oldest, end) in [(0, 5, 0, 8), (1, 2, 6, 10), (2, 9, 0, 7)] {
-            let note = String::new();
-            group.cursors.insert((topic, ShardId(shard)), FeedCursor { next, note });
-            let page = FeedPage {
-                oldest,
-                end,
-                ..FeedPage::default()
-            };
-            bounds.insert((FeedId { tenant, topic }, ShardId(shard)), page);
-        }
-        let found = lag(&key, &group, topic, &bounds).unwrap();
-        assert_eq!((found.records, found.expired), (11, 4));
-        assert_eq!(lag(&key, &group, Topic::Changes, &bounds), None);
-        assert_eq!(
-            lag(&key, &group, topic, &Bounds::new()),
-            None,
-            "unknown lag is not zero"
-        );
+    fn records_between_the_offset_and_the_oldest_record_are_expired() {
+        assert_eq!(expired(5, 0, false), 0);
+        assert_eq!(expired(2, 6, false), 4);
+        assert_eq!(expired(2, 6, true), 4);
+        assert_eq!(expired(2, 1 << 50, true), FEED_GAP_MIN);
     }
 }

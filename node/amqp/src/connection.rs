@@ -6,12 +6,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::quota::SlotPool;
 use futures::StreamExt as _;
 use node_base::audit::Desk;
 use node_base::backend::Backend;
 use node_base::pipe::Pipes;
 use node_base::readers::{Door, Reader as Signed, Refused};
-use node_base::tenant_pool::TenantPool;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::time::{timeout, Instant};
@@ -46,9 +46,9 @@ pub struct Shared {
     pub desk: Arc<Desk>,
     pub pipes: Arc<dyn Pipes>,
     /// Partitions that are read at a time.
-    pub readers: TenantPool,
+    pub readers: SlotPool,
     /// Connections of back ends.
-    pub connections: TenantPool,
+    pub connections: SlotPool,
     /// Bytes that are kept of what clients have sent.
     pub held_bytes: Cell<usize>,
 }

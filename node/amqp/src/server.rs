@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::Arbiter;
+use cluster::quota::SlotPool;
 use node_base::audit::Desk;
 use node_base::observe::metrics::names;
 use node_base::pipe::{Pipe, Pipes};
 use node_base::readers::Door;
-use node_base::tenant_pool::TenantPool;
 use node_base::tls::{Handshake, Listener, ServerTls};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -84,13 +84,14 @@ impl AmqpServer {
         let (pipes, piped) = mpsc::unbounded_channel::<Pipe>();
         let arbiter = Arbiter::new();
         arbiter.spawn(async move {
+            let tenants = config.door.backend.tenants();
             let shared = Rc::new(Shared {
                 backend: config.door.backend.clone(),
                 door: config.door,
                 desk: config.desk,
                 pipes: config.pipes,
-                readers: TenantPool::new(READERS_MAX),
-                connections: TenantPool::new(CONNECTIONS_MAX),
+                readers: SlotPool::new(READERS_MAX, tenants.clone()),
+                connections: SlotPool::new(CONNECTIONS_MAX, tenants),
                 held_bytes: Cell::new(0),
             });
             let places = Rc::new(Places {

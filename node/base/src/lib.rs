@@ -31,7 +31,6 @@ pub mod route;
 pub mod series;
 pub mod signals;
 pub mod stamp;
-pub mod tenant_pool;
 pub mod tls;
 pub mod version;
 pub mod view;

@@ -12,7 +12,7 @@ use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::catalog::access::{hash, parse};
-use cluster::quota::{ConnectionSlot, Counted};
+use cluster::quota::{ConnectionSlot, Counted, SlotPool, TenantSlot};
 use subtle::ConstantTimeEq as _;
 
 use crate::access::operation::Operation;
@@ -23,7 +23,6 @@ use crate::clock::now;
 use crate::identity::policy::{self, Vouched};
 use crate::identity::sas::Token;
 use crate::identity::Hub;
-use crate::tenant_pool::{TenantPool, TenantSlot};
 
 const CONNECTION_STRING: &str = "$ConnectionString";
 /// What every token begins with, also one that was copied in part.
@@ -195,18 +194,12 @@ impl Door {
         }
     }
 
-    /// Whether node-wide bounds are shared between tenants.
-    pub fn is_multi_tenant(&self) -> bool {
-        self.backend.tenants().borrow().all().nth(1).is_some()
-    }
-
     /// Counts an authenticated connection; `pool` holds the protocol's connections on this node.
     ///
     /// # Errors
     /// `TooManyConnections`.
-    pub async fn admit(&self, tenant: TenantId, pool: &TenantPool) -> Result<ConnectionPermit, Refused> {
-        let share = pool.try_acquire(tenant, self.is_multi_tenant());
-        let share = share.ok_or(Refused::TooManyConnections)?;
+    pub async fn admit(&self, tenant: TenantId, pool: &SlotPool) -> Result<ConnectionPermit, Refused> {
+        let share = pool.try_acquire(tenant).ok_or(Refused::TooManyConnections)?;
         let Some(quota) = self.backend.connection_slot(tenant).await else {
             self.backend.meter(tenant).refused(Counted::Connections);
             return Err(Refused::TooManyConnections);

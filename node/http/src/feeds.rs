@@ -9,7 +9,7 @@ use actors::feed::{FeedId, Record, Topic};
 use actors::id::ShardId;
 use actors::wire::duration;
 use cluster::api::{
-    FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FEED_GAP_MIN, GROUP_NAME_BYTES_MAX,
+    partition_lag, FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, GROUP_NAME_BYTES_MAX,
 };
 use cluster::catalog::DefinitionKind;
 use futures::future::try_join_all;
@@ -409,13 +409,8 @@ pub(super) async fn ends<'a>(context: &Context, cursors: impl Iterator<Item = (&
         let end = ask(context, part, FeedFrom::End, 0, Duration::ZERO).await.ok()?.end;
         let mut ends = Vec::new();
         for next in offsets {
-            let mut lag = end.saturating_sub(next);
-            if has_gaps && lag >= FEED_GAP_MIN {
-                let page = ask(context, part, FeedFrom::Backlog(next), 0, Duration::ZERO)
-                    .await
-                    .ok()?;
-                lag = page.end.saturating_sub(page.from);
-            }
+            let read = |from| ask(context, part, from, 0, Duration::ZERO);
+            let lag = partition_lag((next, end), has_gaps, read).await?;
             ends.push(((part, next), next + lag));
         }
         Some(ends)

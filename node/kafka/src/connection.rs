@@ -10,13 +10,13 @@ use std::time::Duration;
 use actors::audit::By;
 use actors::id::TenantId;
 use cluster::audit::{Kind, CLUSTER};
+use cluster::quota::{SlotPool, TenantSlot};
 use node_base::access::operation::Operation;
 use node_base::audit::{Desk, Told};
 use node_base::backend::Backend;
 use node_base::clock::now;
 use node_base::observe::metrics::names;
 use node_base::readers::{ConnectionPermit, Door, Reader as Signed, Refused};
-use node_base::tenant_pool::{TenantPool, TenantSlot};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -55,9 +55,9 @@ pub struct Shared {
     pub door: Arc<Door>,
     pub desk: Arc<Desk>,
     /// Large fetch responses that are being assembled or written.
-    pub answers: TenantPool,
+    pub answers: SlotPool,
     /// Authenticated connections.
-    pub connections: TenantPool,
+    pub connections: SlotPool,
 }
 
 impl Shared {

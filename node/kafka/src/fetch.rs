@@ -98,8 +98,7 @@ async fn read(client: &Client, parts: &[&Part], (wait, least, most): (Duration, 
     let until = Instant::now() + wait;
     let share = (most / parts.len().max(1)).max(PART_BYTES_MIN) as u64;
     loop {
-        let shared = &client.shared;
-        let room = shared.answers.try_acquire(client.tenant, shared.door.is_multi_tenant());
+        let room = client.shared.answers.try_acquire(client.tenant);
         let (pages, least) = match room {
             Some(_) => {
                 let reads = parts.iter().map(|part| read_part(client, part, share, Duration::ZERO));

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use cluster::config::FeedLimits;
+use cluster::quota::SlotPool;
 use node_base::audit::Desk;
 use node_base::backend::Backend;
 use node_base::observe::metrics::names;
 use node_base::readers::Door;
-use node_base::tenant_pool::TenantPool;
 use node_base::tls::{Handshake, Listener, ServerTls};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -83,8 +83,8 @@ impl KafkaServer {
                 groups: Groups::new(backend.clone()),
                 door: config.door.clone(),
                 desk: config.desk.clone(),
-                answers: TenantPool::new(ANSWERS_MAX),
-                connections: TenantPool::new(CONNECTIONS_MAX),
+                answers: SlotPool::new(ANSWERS_MAX, backend.tenants()),
+                connections: SlotPool::new(CONNECTIONS_MAX, backend.tenants()),
                 backend,
                 config,
             });

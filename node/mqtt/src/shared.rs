@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use actors::shell::LivePolicy;
+use cluster::quota::SlotPool;
 use node_base::audit::Desk;
 use node_base::gate::Gates;
 use node_base::identity::Authenticator;
 use node_base::pipe::Pipes;
 use node_base::provisioning::Registrar;
 use node_base::readers::Door;
-use node_base::tenant_pool::TenantPool;
 use node_images::Handout;
 
 use super::limits::Limits;
@@ -44,7 +44,7 @@ pub struct Shared {
     pub desk: Arc<Desk>,
     /// Lets in back ends that read feeds; `None`: there are none.
     pub door: Option<Arc<Door>>,
-    pub readers: TenantPool,
+    pub readers: SlotPool,
     pub connections: Budget,
     /// Clients whose CONNECT is being decided.
     pub handshakes: Budget,
@@ -71,7 +71,7 @@ impl Shared {
             gates,
             desk,
             door,
-            readers: TenantPool::new(READERS_MAX),
+            readers: SlotPool::new(READERS_MAX, devices.tenants()),
             connections: Budget::new(limits.connections_max),
             handshakes: Budget::new(limits.handshakes_max),
             turning_away: Budget::new(limits.turning_away_max),

@@ -8,6 +8,9 @@ use cluster::{Cluster, ConsumerLag};
 use node_base::observe::metrics::{names, Metrics, Sample};
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// After a slow measurement, as of long backlogs in a restored cluster, the pause is this many times its duration.
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Series of each gauge on one node.
 const SERIES_MAX: usize = 2_000;
 
@@ -16,6 +19,7 @@ pub fn export(cluster: Cluster, metrics: Metrics) {
     actix_rt::spawn(async move {
         loop {
             cluster::grid::sleep(INTERVAL).await;
+            let started = tokio::time::Instant::now();
             let lags = limit(cluster.consumer_lag().await, SERIES_MAX);
             let tenants = cluster.tenants().borrow().clone();
             let samples = |value: fn(&ConsumerLag) -> u64| -> Vec<Sample> {
@@ -30,6 +34,10 @@ pub fn export(cluster: Cluster, metrics: Metrics) {
             };
             metrics.replace(names::CONSUMER_LAG, &samples(|lag| lag.records));
             metrics.replace(names::CONSUMER_EXPIRED, &samples(|lag| lag.expired));
+            let pause = started.elapsed().saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX);
+            if pause > INTERVAL {
+                tokio::time::sleep(pause).await;
+            }
         }
     });
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use actors::feed::{FeedId, Record, Topic};
 use actors::id::{ShardId, TenantId};
 use cluster::api::{FeedCursor, FeedFrom, FeedGroupKey, FeedPage, FeedQuery, GROUP_NAME_BYTES_MAX};
+use cluster::quota::TenantSlot;
 use node_base::access::internal_group::{EVENT_HUB, FEEDBACK};
 use node_base::access::operation::Operation;
 use node_base::backend::Backend;
 use node_base::clock::now;
 use node_base::observe::metrics::names;
-use node_base::tenant_pool::TenantSlot;
 use tokio::time::Instant;
 
 use super::claim::Claim;
@@ -133,8 +133,7 @@ impl Client {
             Ok(from) => from,
             Err(why) => return Some(Err(Error::new("com.microsoft:argument-error", why))),
         };
-        let is_multi_tenant = self.shared.door.is_multi_tenant();
-        let Some(place) = self.shared.readers.try_acquire(tenant, is_multi_tenant) else {
+        let Some(place) = self.shared.readers.try_acquire(tenant) else {
             let why = "the tenant has its share of this node's readers; connect to another node";
             return Some(Err(Error::new("amqp:resource-limit-exceeded", why)));
         };
@@ -344,7 +343,7 @@ async fn begin(backend: &dyn Backend, mut reading: Reading) -> Result<Reading, E
             );
             return Err(Error::new("com.microsoft:argument-error", why));
         }
-        // A time may lie in the future, so the first read resolves it.
+        // A time may be in the future, so the first read resolves it.
         FeedFrom::Number(_) | FeedFrom::Time(_) | FeedFrom::Backlog(_) => {}
         // What comes from the attach on counts, also before the first read.
         FeedFrom::End | FeedFrom::Oldest => reading.from = FeedFrom::Number(page.from),

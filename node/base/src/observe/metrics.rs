@@ -316,7 +316,7 @@ impl Metrics {
         Ok((Self { handle, replaced }, recorder))
     }
 
-    /// Replaces all series of a gauge. For gauges whose series disappear: the recorder would keep them for ever.
+    /// Replaces all series of a gauge. For gauges whose series disappear: the recorder never removes a series.
     pub fn replace(&self, name: &'static str, samples: &[Sample]) {
         let metric = find(name).expect("names come from the table");
         let mut text = String::new();

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use actors::id::TenantId;
 use cluster::api::{FeedGroupKey, GROUP_NAME_BYTES_MAX};
+use cluster::quota::SharedLimit;
 use node_base::backend::Backend;
-use node_base::tenant_pool::is_within_share;
 use tokio::sync::{oneshot, Notify};
 use tokio::time::Instant;
 
@@ -89,9 +89,10 @@ impl Groups {
         self.check(key)?;
         let mut groups = self.groups.borrow_mut();
         if !groups.contains_key(key) {
-            let held = groups.keys().filter(|other| other.tenant == key.tenant).count();
-            let is_multi_tenant = self.backend.tenants().borrow().all().nth(1).is_some();
-            if !is_within_share(held, GROUPS_MAX.saturating_sub(groups.len()), is_multi_tenant) {
+            let tenants = self.backend.tenants().borrow().clone();
+            let usage = groups.keys().map(|other| (other.tenant, 1));
+            let limit = SharedLimit::new(GROUPS_MAX as u64);
+            if groups.len() >= GROUPS_MAX || !limit.admits(&tenants, (key.tenant, 1), usage) {
                 return Err(Code::GroupMaxSizeReached);
             }
         }
