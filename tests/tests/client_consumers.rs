@@ -172,7 +172,7 @@ impl Probe<'_> {
             ("set a group's offsets", "Kafka") => self.kafka(|client| client.commit(&self.group("set"), NO_MEMBER, 1)),
             ("delete a group", "HTTP") => self.http("DELETE", &format!("groups/{}", self.group("delete")), ""),
             ("delete a group", "Kafka") => self.kafka(|client| client.delete_group(&self.group("delete"))),
-            ("send a message to a device", "HTTP") => self.http("POST", "devices/pump/messages", r#"{"body":"on"}"#),
+            ("send a message to a device", "HTTP") => self.http("POST", "devices/pump/messages", r#"{"payload":1}"#),
             ("send a message to a device", "AMQP") => self.amqp(|client| client.sender("/messages/devicebound")),
             ("read a device's feedback", "HTTP") => self.http("GET", "devices/pump/messages/feedback", ""),
             ("consume the feedback queue", "AMQP") => {
@@ -319,6 +319,20 @@ fn quotas_revocation_and_disabling_apply_to_every_protocol() {
     connections.assert_closed(AMQP_UNAUTHORIZED, MQTT_NOT_AUTHORIZED);
     let Connections(mut kafka, ..) = other_tenant;
     assert_eq!(kafka.fetch(0).unwrap().0, 0);
+}
+
+#[test]
+fn one_tenant_cannot_take_all_connections() {
+    let cluster = cluster(1);
+    let (admin, node) = (cluster.http(1), cluster.node(1));
+    admin
+        .send("POST", "/api/v1/tenants", &[], r#"{"name":"acme"}"#)
+        .expect(201);
+    let token = create_token(&admin, Some("acme"), json!({"role": "auditor"})).secret;
+    let over_kafka: Vec<Kafka> = (0..512).map_while(|_| kafka(&node, &token).ok()).collect();
+    let over_mqtt: Vec<Raw> = (0..256).map_while(|_| mqtt(&node, &token).ok()).collect();
+    assert_eq!((over_kafka.len(), over_mqtt.len()), (384, 192));
+    Connections::open(&node, &cluster.file().token);
 }
 
 #[test]
