@@ -338,7 +338,7 @@ async fn begin(backend: &dyn Backend, mut reading: Reading) -> Result<Reading, E
             let last = i128::from(page.end) - 1;
             let why = format!(
                 "the start position {from} is invalid: the last offset in partition {} is {last}; the checkpoint may \
-                 belong to another event hub",
+                 belong to another event hub: delete it, or start at the earliest or latest event",
                 reading.shard.0
             );
             return Err(Error::new("com.microsoft:argument-error", why));
