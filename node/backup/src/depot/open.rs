@@ -57,6 +57,10 @@ pub(super) fn create_directory(settings: &DepotSettings) -> Result<(), DepotErro
     }
     // One level only: nothing may be created below a mount point whose disk is not mounted.
     match std::fs::DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if !path.exists() && error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
+            let hint = "under systemd, create the directory and add it to ReadWritePaths";
+            Err(DepotError::Settings(format!("{}: {error} ({hint})", path.display())))
+        }
         Err(error) if !path.exists() => Err(DepotError::Settings(format!("{}: {error}", path.display()))),
         _ => Ok(()),
     }
