@@ -74,6 +74,20 @@ impl Steps {
         until <= now && self.passed_ms(since, now) >= until.0.saturating_sub(since.0)
     }
 
+    /// The timestamp before which everything is at least `age_ms` old at `now`. Corrections do not count as age.
+    pub fn cutoff(&self, now: Timestamp, age_ms: u64) -> Timestamp {
+        let uncorrected = now.minus_millis(age_ms);
+        let mut cutoff = uncorrected;
+        for step in self.known().iter().rev() {
+            if step.to <= cutoff {
+                break;
+            }
+            // The same moment, as the clock showed it before this correction.
+            cutoff = step.from.minus_millis(step.to.0 - cutoff.0);
+        }
+        cutoff.min(uncorrected)
+    }
+
     /// What the clock was put forward by all in all, in milliseconds.
     pub fn forward_ms(&self) -> u64 {
         let forward = self.known().iter().map(|step| step.to.0.saturating_sub(step.from.0));
@@ -131,6 +145,21 @@ mod tests {
         assert!(ends(&Steps::default(), 11 * HOUR));
         assert!(!ends(&corrected, 12 * HOUR), "one hour of two");
         assert!(ends(&corrected, 13 * HOUR));
+    }
+
+    #[test]
+    fn a_cutoff_leaves_out_the_corrections_within_its_period() {
+        let (ahead, back) = ((100 * DAY, 160 * DAY), (161 * DAY, 101 * DAY));
+        for (corrections, now, expected) in [
+            (vec![], 100, 90),
+            (vec![ahead], 161, 91),
+            (vec![ahead], 175, 165),
+            (vec![ahead, back], 102, 92),
+            (vec![back], 102, 92),
+        ] {
+            let cutoff = steps(&corrections).cutoff(Timestamp(now * DAY), 10 * DAY);
+            assert_eq!(cutoff, Timestamp(expected * DAY), "{corrections:?}");
+        }
     }
 
     #[test]

@@ -32,7 +32,10 @@ pub(crate) async fn run(groups: &dyn Groups, depot: &Depot, settings: &KeeperSet
     loop {
         let history = groups.history().filter(|_| groups.led().contains(&ShardId::CATALOG));
         if let Some(history) = history {
-            run_once(depot, &history, settings.keep, groups.now()).await;
+            // A clock correction does not age backups. A store in a local directory has the same wrong clock.
+            let keep_ms = u64::try_from(settings.keep.as_millis()).unwrap_or(u64::MAX);
+            let now = groups.clock_steps().cutoff(groups.now(), keep_ms).plus_millis(keep_ms);
+            run_once(depot, &history, settings.keep, now).await;
         }
         sleep(PAUSE).await;
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use actors::id::{NodeId, ShardId};
-use actors::time::Timestamp;
+use actors::time::{Steps, Timestamp};
 use cluster::backup::{Base, BaseHead, Logged, Position, Row, Source};
 use cluster::Cluster;
 use futures::future::BoxFuture;
@@ -17,6 +17,10 @@ pub trait Groups: Send + Sync + 'static {
     /// Names this run of the node.
     fn boot(&self) -> u64;
     fn now(&self) -> Timestamp;
+    /// The recorded corrections of that clock.
+    fn clock_steps(&self) -> Steps {
+        Steps::default()
+    }
     /// `None` until the cluster knows itself.
     fn history(&self) -> Option<History>;
     /// Every node that ever had an id.
@@ -92,6 +96,10 @@ impl Groups for Live {
 
     fn now(&self) -> Timestamp {
         self.cluster.clock().now()
+    }
+
+    fn clock_steps(&self) -> Steps {
+        self.cluster.clock().steps()
     }
 
     fn history(&self) -> Option<History> {
