@@ -360,8 +360,8 @@ def refused() -> None:
     eventually("it is retried", lambda: len(attempts) >= 2)
     waiting = http("GET", "/api/v1/deliveries")[1]["items"]
     assert [item["state"] for item in waiting] == ["waiting"] and "422" in waiting[0]["reason"], waiting
-    rule("other", {"raise": "body.other", "then": [{"webhook": "picky"}]})
-    send(register(f"{NAME}-other"), b'{"other": true}')
+    rule("other", {"raise": "body.other > 0", "then": [{"webhook": "picky"}]})
+    send(register(f"{NAME}-other"), b'{"other": 1}')
     found = eventually("it is dead", dead)
     assert [notice["rule"] for notice in hook.read()] == ["other"], hook.notices
     hook.notices.clear()

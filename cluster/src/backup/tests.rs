@@ -235,6 +235,37 @@ fn a_restored_feed_goes_on_without_erased_devices() {
 }
 
 #[test]
+fn dead_letters_are_restored_except_those_of_erased_devices() {
+    use crate::api::{DeadLetter, DeadLetterChange, DeadLetterHeader};
+    let mut living = Living::new();
+    for (number, name) in [(0, "lamp"), (1, "pump"), (2, "pump")] {
+        living.report(name, 1);
+        let header = DeadLetterHeader {
+            device: device(name).device,
+            stored_at: living.fleet.now,
+            rejected_at: living.fleet.now,
+            reason: "422".into(),
+            bytes: 1,
+            is_replaying: false,
+        };
+        let (id, record) = ((Topic::Telemetry, number), vec![1]);
+        let letter = DeadLetter { id, header, record };
+        let route = (TenantId::DEFAULT, "all".to_owned());
+        let change = DeadLetterChange::Add { revision: 1, letter };
+        let mut entry = vec![PAYLOAD_FEED];
+        codec::encode_into(&mut entry, &FeedChange::DeadLetters { route, change });
+        living.commit(entry.into());
+    }
+    let (_dir, _restoration, group) = restore(&mut living.base());
+    let shared = group.shared.clone();
+    group
+        .finish(&[(device("lamp"), living.fleet.now)], FIRST_START)
+        .unwrap();
+    let _machine = start(&shared, FIRST_START, true);
+    assert_eq!(shared.dead_letter_counts()[0].records, 2);
+}
+
+#[test]
 fn an_erased_device_is_gone_unless_it_was_registered_again() {
     let mut living = Living::new();
     living.report("lamp", 1);

@@ -173,7 +173,7 @@ impl Note {
     }
 }
 
-/// As much of a reason as a note has room for. It can quote a broker, so control characters are replaced.
+/// Truncates a reason to fit a [`Note`]. It can quote a broker, so control characters are replaced.
 pub fn shortened(mut reason: String) -> String {
     reason = reason.replace(char::is_control, " ");
     reason.truncate(reason.floor_char_boundary(ERROR_BYTES_MAX));

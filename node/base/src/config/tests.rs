@@ -1025,6 +1025,11 @@ fn destinations_are_named_by_people_and_checked() {
             "a webhook knows none",
         ),
         (
+            "url = \"kafka://a:1/b\"\nuser = \"me\"\nsecret_file = \"secret\"\nsasl_mechanism = \"GSSAPI\"",
+            "development",
+            "must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512",
+        ),
+        (
             "url = \"kafka://a:1/b\"\nsecret_file = \"secret\"",
             "development",
             "whose password",
