@@ -7,6 +7,7 @@ use std::process::Command;
 
 use holdfast_tests::clients::dev::{binary, free_ports, Cluster};
 use holdfast_tests::clients::eventually;
+use holdfast_tests::clients::lab;
 use holdfast_tests::clients::store::{Store, KEY_ID, SECRET};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -174,6 +175,9 @@ fn an_erased_device_is_noted_in_the_depot_before_the_answer() {
 
 #[test]
 fn a_store_that_was_away_holds_everything_afterwards() {
+    if !lab::has(lab::SEAWEEDFS) {
+        return;
+    }
     let mut store = Store::start();
     let place = store.depot("site-1");
     let cluster = cluster(3, &place, &store.variables());
@@ -272,6 +276,9 @@ fn a_cluster_without_a_depot_is_copied_by_the_command() {
 /// writes a whole one.
 #[test]
 fn a_node_that_is_killed_while_it_uploads_leaves_a_whole_backup() {
+    if !lab::has(lab::SEAWEEDFS) {
+        return;
+    }
     let store = Store::start();
     let place = store.depot("site-1");
     let slow = [("HOLDFAST_BACKUP_RATE_BYTES", (512 << 10).to_string())];

@@ -17,7 +17,7 @@ const QOS0_RECORDS_IN_FLIGHT_MAX: usize = 32;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Rejects a publish permanently. MQTT 3.1.1 gets a normal PUBACK: it has no negative one, and a client without
-    /// an answer would resend the publish for ever, ahead of all others.
+    /// an answer would resend the publish indefinitely, ahead of all others.
     pub(super) fn refuse(&mut self, publish: &Publish, reason: PublishAckReason, why: &'static str) {
         let message = sample(publish).because(why, &self.explain(why));
         self.reject(publish, (reason, why), message);
