@@ -372,7 +372,10 @@ fn an_isolated_or_starting_node_gives_retryable_errors() {
         // The node cannot catch up before a second one starts.
         assert_ne!(kafka(&node, &token).err(), Some(Some(SASL_AUTHENTICATION_FAILED)));
         assert_ne!(amqp(&node, &token).err().as_deref(), Some("SASL outcome 1"));
-        cluster.start(2);
+        // The first command may still hold the directory's lock.
+        eventually("a second node starts", || {
+            (cluster.run(&["start", "2"]).0 == 0).then_some(())
+        });
     });
     eventually("the node serves again", || kafka(&node, &token).ok());
 }
