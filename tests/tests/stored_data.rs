@@ -96,8 +96,8 @@ const DOCUMENTS: [(&str, &str); 38] = [
     ("/api/v1/audit?limit=1000&kind=changed", "acme"),
 ];
 
-/// These speak of now: who is connected, and what is used of a quota.
-const OF_NOW: [&str; 2] = ["connection", "use"];
+/// Members that depend on the present: connections, quota use, log positions, and lag, which shrinks as feeds expire.
+const OF_NOW: [&str; 4] = ["connection", "use", "as_of", "behind"];
 
 /// Documents that a restore leaves unchanged. In the others, counters continue beyond those of the original cluster.
 const RESTORED_UNCHANGED: [&str; 8] = [
@@ -185,7 +185,7 @@ impl Node {
         put(&["configuration", "put"], "north.toml", north);
         put(&["artifact", "add"], "image.bin", "firmware");
         put(
-            &["route", "put"],
+            &["route", "put", "--name", "pager"],
             "pager.toml",
             "feed = 'telemetry'\nwhere = 'body.t > 1000'\nto = 'nowhere'",
         );
