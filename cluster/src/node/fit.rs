@@ -107,16 +107,28 @@ impl FitnessMonitor {
         Ok(())
     }
 
-    /// Reports stalls until the node stops. Must run outside the arbiters: a hung disk blocks [`Self::run`] too.
-    pub async fn watchdog(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
-        loop {
-            self.check_stalls();
-            metrics::gauge!("holdfast_log_unsynced_age_seconds").set(self.log.unsynced_age().as_secs_f64());
-            tokio::select! {
-                _ = stop.wait_for(|stopped| *stopped) => return,
-                () = crate::grid::sleep(WATCHDOG_TICK) => {}
+    /// Starts a thread that reports stalls until the node stops. A hung disk blocks [`Self::run`], and every
+    /// runtime with a task that reads a shard.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start_watchdog(self: &Arc<Self>) -> std::io::Result<()> {
+        // Weak: a node that starts again inside its process must be able to reopen the stores.
+        let weak = Arc::downgrade(self);
+        let report = move || {
+            while let Some(monitor) = weak.upgrade() {
+                let age = monitor.log.unsynced_age();
+                metrics::gauge!("holdfast_log_unsynced_age_seconds").set(age.as_secs_f64());
+                if monitor.peers.fitness.has(Reason::Stopping) {
+                    return;
+                }
+                monitor.check_stalls();
+                drop(monitor);
+                std::thread::park_timeout(WATCHDOG_TICK);
             }
-        }
+        };
+        let thread = std::thread::Builder::new().name("holdfast-watchdog".to_owned());
+        thread.spawn(report).map(drop)
     }
 
     fn check_stalls(&self) {

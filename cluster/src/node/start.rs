@@ -451,7 +451,9 @@ pub async fn start(
     for (number, arbiter) in arbiter_handles.iter().enumerate() {
         arbiter.spawn(peers.lag.clone().run(number));
     }
-    tokio::spawn(fitness_monitor.clone().watchdog(stop.subscribe()));
+    if let Err(error) = fitness_monitor.start_watchdog() {
+        tracing::warn!(%error, "failed to start the watchdog thread; only /readyz will report a hung disk");
+    }
     Ok(Running {
         config,
         me,
