@@ -2,9 +2,10 @@
 
 use std::io;
 
-use actors::device::Event;
+use actors::device::{DeviceState, Event};
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
+use actors::wire::codec;
 use bytes::Bytes;
 
 use super::restoration::GroupReplay;
@@ -55,7 +56,7 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
 }
 
 /// Removes erased devices from the feeds, and marks the shard to be renumbered at its first start. Returns the count of
-/// device rows.
+/// registered devices.
 pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)]) -> io::Result<u64> {
     let space = shared.space();
     feed::erase(shared, erased)?;
@@ -65,8 +66,10 @@ pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestam
     })?)?;
     let KeyRange { from, to } = space.devices();
     let mut devices = 0;
-    shared.store.view().scan(&from, &to, &mut |_, _| {
-        devices += 1;
+    shared.store.view().scan(&from, &to, &mut |_, row| {
+        // A deleted or erased device leaves a row without a registration.
+        let state = codec::decode::<DeviceState>(row);
+        devices += u64::from(state.is_ok_and(|state| state.registration.is_some()));
         true
     })?;
     Ok(devices)
