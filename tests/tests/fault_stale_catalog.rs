@@ -1,4 +1,4 @@
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::disallowed_methods, clippy::unwrap_used)]
 //! No decision is made on a stale catalog: revocations, stops and disabled tenants take effect on every node, and a
 //! catalog without a leader stops no device.
 
