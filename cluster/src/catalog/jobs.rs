@@ -242,6 +242,15 @@ impl Jobs {
         Some(touched)
     }
 
+    /// Whether the job driver decided this change before an operator advanced the job, and would overwrite that.
+    pub(super) fn undoes_advance(&self, change: &JobChange) -> bool {
+        let JobChange::Proven { at, since } = change else {
+            return false;
+        };
+        let advanced = Some(Job::ADVANCED);
+        *since != advanced && self.job(*at).is_some_and(|job| job.proven_since == advanced)
+    }
+
     pub fn has_room(&self, tenant: TenantId) -> bool {
         self.of(tenant).filter(|(_, job)| !job.stage.is_over()).count() < RUNNING_MAX
     }

@@ -387,6 +387,9 @@ impl CatalogApply {
 impl CatalogApply {
     fn change_jobs(&mut self, change: &JobChange, rows: &mut Rows<'_>) -> bool {
         let shards = u16::try_from(self.catalog.shards.len()).unwrap_or(u16::MAX);
+        if self.level >= Level::JOB_ADVANCE_KEPT && self.jobs.undoes_advance(change) {
+            return false;
+        }
         let Some(touched) = self.jobs.apply(change) else {
             return false;
         };
