@@ -258,6 +258,7 @@ groups:
     rules:
       - alert: HoldfastBackupDamaged
         expr: sum by (job) (increase(holdfast_backup_repairs_total[1h])) > 0
+        for: 1m
         labels: { severity: ticket }
         annotations:
           summary: "Backup objects of {{ $labels.job }} were missing or damaged"

@@ -350,8 +350,10 @@ fn after_a_prompt_rotation_the_node_starts_and_the_backup_restores_with_the_new_
     };
     restart(&mut founders, &[&old]);
     register(&founders, "lamp");
-    let name = eventually("the first backup", || {
-        backup(&founders)["name"].as_str().map(str::to_owned)
+    let name = eventually("a restore point that needs the old key", || {
+        let backup = backup(&founders);
+        backup["restorable"].as_str()?;
+        backup["name"].as_str().map(str::to_owned)
     });
     eventually("the manifest lists the key", || {
         let manifest: Value = serde_json::from_slice(&fs::read(format!("{place}/{name}/manifest.json")).ok()?).ok()?;
