@@ -2,7 +2,7 @@
 
 use std::io;
 
-use actors::device::{DeviceState, Event};
+use actors::device::{decide, Command, DeviceState, Event, Policy, Precondition};
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
 use actors::wire::codec;
@@ -47,8 +47,14 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
         if registration.is_none_or(|registration| registration.created_at > *at) {
             continue;
         }
+        // A deletion also cancels the device's job executions.
+        let delete = Command::DeleteDevice {
+            condition: Precondition::None,
+        };
+        let events = decide(key, &state, &delete, &Policy::default(), *at);
+        let events = events.unwrap_or_else(|_| vec![Event::DeviceDeleted]);
         let mut batch = Builder::default();
-        batch.push(key, state.version, *at, &[Event::DeviceDeleted]);
+        batch.push(key, state.version, *at, &events);
         group.go_on(group.at.term, Some(batch.take()))?;
         count += 1;
     }
