@@ -275,3 +275,53 @@ fn one_command_restores_many_devices_and_continues_after_a_failure() {
     );
     assert_eq!(get(&http, "devices/c/twin")["desired"], json!({ "calibration": 17 }));
 }
+
+#[test]
+fn a_tenants_token_restores_only_that_tenants_devices() {
+    let depot = tempfile::tempdir().unwrap();
+    let fleet = cluster(1, depot.path());
+    let http = fleet.http(1);
+    ok(&fleet, &["tenant", "create", "acme"]);
+    let token = ok(
+        &fleet,
+        &[
+            "token", "create", "--name", "own", "--role", "owner", "--tenant", "acme",
+        ],
+    );
+    let token = token["token"].as_str().unwrap();
+    let acme = Http::new(fleet.node(1).http, token);
+    for (client, owner) in [(&http, "default"), (&acme, "acme")] {
+        put(client, "devices/x1", &json!({}));
+        put(client, "devices/x1/twin/tags", &json!({ "owner": owner }));
+    }
+    put(&http, "devices/private", &json!({}));
+    let point = backed_up(&http);
+    put(&acme, "devices/x1/twin/tags", &json!({}));
+
+    let restore = ["backup", "restore", "--from", text(depot.path()), "--to", &point];
+    let report = ok(&fleet, &[&restore[..], &["--where", "true", "--token", token]].concat());
+    assert_eq!(report["succeeded"], 1, "{report}");
+    assert_eq!(get(&acme, "devices/x1/twin")["tags"], json!({ "owner": "acme" }));
+    acme.get("/api/v1/devices/private").expect(404);
+}
+
+#[test]
+fn a_device_that_a_restore_erases_leaves_no_open_job_execution() {
+    let depot = tempfile::tempdir().unwrap();
+    let fleet = cluster(1, depot.path());
+    let http = fleet.http(1);
+    put(&http, "devices/pump", &json!({}));
+    let job = ok(
+        &fleet,
+        &["job", "run", "--where", "id = 'pump'", "--desired", r#"{"on":true}"#],
+    );
+    let job = format!("jobs/{}", job["id"].as_str().unwrap());
+    eventually("the job waits for the device", || {
+        (get(&http, &job)["counts"]["sent"] == 1).then_some(())
+    });
+    let point = backed_up(&http);
+    http.send("DELETE", "/api/v1/devices/pump?erase=true", &[], "")
+        .expect(204);
+    lose_and_restore(&fleet, depot.path(), &backup_name(&http), &point);
+    assert_eq!(get(&fleet.http(1), &job)["counts"]["cancelled"], 1);
+}

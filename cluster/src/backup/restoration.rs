@@ -232,6 +232,16 @@ impl GroupReplay {
         rows::load(&*view, space, key)
     }
 
+    /// The id of the tenant with this name. Only for the catalog's group.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn tenant_named(&self, name: &str) -> io::Result<Option<TenantId>> {
+        self.shared.settle()?;
+        let grants = crate::catalog::restore::Grants::read(&*self.shared.store)?;
+        Ok(grants.tenants.named(name).map(|tenant| tenant.id))
+    }
+
     /// The ids of the tenant's devices that match `filter`, after what has been applied.
     ///
     /// # Errors

@@ -75,13 +75,15 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let (ids, filter) = (selection.ids()?, selection.filter()?);
     let cluster = client(target)?;
-    let tenant = tenant(&cluster, target.tenant.as_deref()).await?;
+    let tenant_name = tenant_name(&cluster, target.tenant.as_deref()).await?;
+    let cluster = cluster.for_tenant(Some(tenant_name.clone()));
     // An unreachable cluster or a wrong token is one error, not one for each device.
     cluster.get("/api/v1/devices?limit=1").await?;
     let (order, node) = moment.resolve(target, (1, false)).await?;
     let work = ScratchDir::create(None, node.as_ref())?;
     let keyring = node.and_then(|config| config.security.keyring);
     let reader = order.shard_reader(work.path()).await.map_err(unrestored)?;
+    let tenant = tenant_in_backup(&reader, &tenant_name).await?;
     let mut by_shard: BTreeMap<ShardId, Vec<DeviceId>> = BTreeMap::new();
     if filter.is_some() {
         by_shard.extend((0..reader.shard_count).map(|shard| (ShardId(shard), Vec::new())));
@@ -289,18 +291,21 @@ fn keys_of(credentials: Option<&Credentials>) -> BTreeSet<RootId> {
     wrapped.map(|wrapped| wrapped.root).collect()
 }
 
-/// The number of the tenant that the command acts on.
-async fn tenant(cluster: &Client, name: Option<&str>) -> Result<TenantId, Failure> {
-    let Some(name) = name.filter(|name| *name != "default") else {
-        return Ok(TenantId::DEFAULT);
-    };
-    let all = cluster.get("/api/v1/tenants").await?.body;
-    let found = all["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .find(|tenant| tenant["name"] == name);
-    let id = found.and_then(|tenant| u32::try_from(tenant["id"].as_u64()?).ok());
-    id.map(TenantId)
-        .ok_or_else(|| Failure::new(Exit::BadInput, format!("there is no tenant {name:?}")))
+/// The tenant that the command acts on: the named one, or else the token's own.
+async fn tenant_name(cluster: &Client, named: Option<&str>) -> Result<String, Failure> {
+    if let Some(name) = named {
+        return Ok(name.to_owned());
+    }
+    let session = cluster.get("/api/v1/session").await?.body;
+    Ok(session["tenant"].as_str().unwrap_or("default").to_owned())
+}
+
+/// The tenant's id in the backup. The running cluster may have given that id to another tenant.
+async fn tenant_in_backup(reader: &ShardReader, name: &str) -> Result<TenantId, Failure> {
+    let catalog = reader.read(ShardId::CATALOG).await.map_err(unrestored)?;
+    let found = catalog.tenant_named(name).map_err(|error| unrestored(error.into()))?;
+    found.ok_or_else(|| {
+        let what = format!("there was no tenant {name:?} at {}", stamp::text(reader.at()));
+        Failure::new(Exit::BadInput, what)
+    })
 }
