@@ -385,6 +385,12 @@ fn a_restore_falls_back_past_damaged_objects_and_says_so() {
         bytes[0] ^= 1;
         std::fs::write(last_in(folder), bytes).unwrap();
     }
+    let drill = holdfast(&["backup", "drill", "--from", place], &[]);
+    assert!(
+        drill.code == 1 && drill.err.contains("older full backup"),
+        "{}",
+        drill.err
+    );
     let (_dir, ended) = restore(place, &["--to", &before_erasure]);
     assert_eq!(ended.json()["devices"], 2, "the clock and the lamp");
     assert_eq!(ended.err.matches("older full backup").count(), 2, "{}", ended.err);

@@ -6,7 +6,7 @@ use cluster::backup::Position;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::depot::{Depot, DepotError};
+use crate::depot::{Depot, DepotError, Listed};
 use crate::layout::History;
 
 /// The document of one node.
@@ -54,13 +54,27 @@ pub fn groups(shard_count: u16) -> impl Iterator<Item = ShardId> {
     (0..shard_count).map(ShardId).chain([ShardId::CATALOG])
 }
 
+/// The progress files, without stray files such as those that NFS leaves.
+///
+/// # Errors
+/// See [`DepotError`].
+pub async fn list(depot: &Depot, history: &History) -> Result<Vec<Listed>, DepotError> {
+    let mut listed = depot.list(&history.reached_all()).await?;
+    listed.retain(|file| {
+        let name = file.name.rsplit('/').next().unwrap_or_default();
+        name.strip_suffix(".json")
+            .is_some_and(|node| node.parse::<NodeId>().is_ok())
+    });
+    Ok(listed)
+}
+
 /// The documents of all nodes that ever wrote one. Damaged documents are skipped.
 ///
 /// # Errors
 /// See [`DepotError`].
 pub async fn read_all(depot: &Depot, history: &History) -> Result<Vec<Reached>, DepotError> {
     let mut all = Vec::new();
-    for listed in depot.list(&history.reached_all()).await? {
+    for listed in list(depot, history).await? {
         all.extend(depot.get_json_if_valid(&listed.name).await?);
     }
     Ok(all)

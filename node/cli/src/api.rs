@@ -486,6 +486,9 @@ pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Fail
             Exit::Unavailable,
             "make room, or have whoever runs the cluster raise the quota: `holdfast tenant show` tells it",
         ),
+        503 if answer.is("depot-unavailable") => {
+            (Exit::Unavailable, "repeat the command when the backup store answers")
+        }
         429 | 503 => (Exit::Unavailable, "nothing was done; try again in a moment"),
         504 => return Err(unknown(method, path, &why)),
         400..=499 => (Exit::BadInput, "correct what the answer names"),

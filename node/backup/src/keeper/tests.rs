@@ -503,6 +503,8 @@ async fn damaged_metadata_stops_neither_restore_nor_backup() {
     for object in [name.reached(1), name.manifest(), name.wanted()].iter().chain(&reports) {
         depot.put(object, Vec::new()).await.unwrap();
     }
+    let stray = format!("{}/.nfs0001", name.reached_all());
+    depot.put(&stray, Vec::new()).await.unwrap();
     assert_restored(&plant, &depot).await;
     assert_eq!(verify(&depot, &name, &mut |_| {}).await.unwrap().damaged.len(), 2);
 

@@ -91,7 +91,7 @@ pub(crate) async fn survey_cached(
 ) -> Result<Survey, DepotError> {
     let mut survey = Survey::default();
     // Before the objects, so that what these documents tell of is there.
-    for listed in depot.list(&history.reached_all()).await? {
+    for listed in reached::list(depot, history).await? {
         match depot.get_json(&listed.name).await {
             Ok(reached) => survey.reached.extend(reached),
             Err(error @ DepotError::Damaged { .. }) => survey.damaged.push(error),

@@ -13,7 +13,7 @@ use crate::depot::{Depot, DepotError};
 use crate::layout::{BaseName, History};
 use crate::library::histories;
 use crate::manifest::Manifest;
-use crate::reached::Reached;
+use crate::reached::{self, Reached};
 
 /// In the state directory of a restored node.
 pub const ANCESTORS_FILE: &str = "backup-ancestors.json";
@@ -82,7 +82,7 @@ pub fn are_related((one, of_one): (&History, &Lineage), (other, of_other): (&His
 /// See [`DepotError`].
 pub async fn last_write(depot: &Depot, history: &History) -> Result<Timestamp, DepotError> {
     let mut last = Timestamp::default();
-    for listed in depot.list(&history.reached_all()).await? {
+    for listed in reached::list(depot, history).await? {
         let progress: Option<Reached> = depot.get_json_if_valid(&listed.name).await?;
         last = last.max(progress.map_or(listed.written, |progress| progress.written));
     }

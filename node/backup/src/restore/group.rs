@@ -13,7 +13,7 @@ use crate::depot::Depot;
 use crate::erasure::Erasures;
 use crate::format::base::BaseReader;
 use crate::format::end_of;
-use crate::library::{BaseFile, Cache, Replay, ShardPlan, Survey};
+use crate::library::{check_object, BaseFile, Cache, Replay, ShardPlan, Survey};
 
 /// Entries between two looks at what need not stay in memory.
 const REST_EVERY: usize = 4096;
@@ -64,6 +64,8 @@ pub(super) async fn restore(
     let mut compared = None;
     if let Some(check) = &check {
         group = replay(&context, group, check.from.clone(), &mut receipts).await?;
+        // A real restore starts from this full backup, so the drill must read all of it.
+        check_object(&context.depot, &check.to.object).await?;
         let recorded = end_of(&context.depot, &check.to.object).await?.digest;
         (group, compared) = compare(group, recorded, true).await?;
     } else if context.until.is_none() {
