@@ -177,7 +177,11 @@ impl FitnessMonitor {
         note(Reason::Isolated, has_begun && is_isolated, &silent_ones);
         fitness.note(Reason::Link, self.broken_links());
         fitness.note(Reason::SlowLinks, self.distant_majority(&catalog));
-        note(Reason::Leaderless, has_begun && !self.reaches_a_leader(), &nothing);
+        note(
+            Reason::Leaderless,
+            has_begun && !self.reaches_a_leader(&catalog),
+            &nothing,
+        );
     }
 
     /// Whether peers of earlier runs go on saying that this node is no member, and nobody says otherwise.
@@ -193,14 +197,24 @@ impl FitnessMonitor {
         lately && self.peers.connected().is_empty()
     }
 
-    fn reaches_a_leader(&self) -> bool {
+    fn reaches_a_leader(&self, catalog: &Catalog) -> bool {
         let groups = self.peers.groups();
         let leads = |shard| groups.iter().any(|group| group.shard == shard && group.leads());
-        let reaches = |shard, leader| match leader == self.peers.me.node {
+        let reaches = |shard: ShardId, leader: NodeId| match leader == self.peers.me.node {
             true => leads(shard),
             false => self.peers.is_connected(leader),
         };
-        self.peers.router.reaches_any(reaches)
+        // A voter with a hung disk still answers heartbeats, so its leader does not notice that nothing commits.
+        let is_stalled = |node: NodeId| {
+            let unfit = self.peers.unfit(node);
+            unfit.iter().any(|unfit| unfit.reason == Reason::DiskStalled.name())
+        };
+        let can_commit = |shard: ShardId| {
+            let placement = catalog.placement(shard);
+            placement.is_none_or(|placement| has_working_majority(&placement.voters, is_stalled))
+        };
+        let serves = |shard: ShardId, leader: NodeId| reaches(shard, leader) && can_commit(shard);
+        self.peers.router.reaches_any(serves)
     }
 
     /// Members that may be alive where this node does not hear them.
@@ -286,6 +300,12 @@ fn is_cut_off(members: usize, reached: usize, silent: usize) -> bool {
     silent > 0 && 2 * reached < members
 }
 
+/// Whether the voters whose disks work are a majority. Unknown voters count as working.
+fn has_working_majority(voters: &[NodeId], is_stalled: impl Fn(NodeId) -> bool) -> bool {
+    let stalled = voters.iter().filter(|node| is_stalled(**node)).count();
+    stalled == 0 || 2 * stalled < voters.len()
+}
+
 fn set_peer_gauges(peer: NodeId, [connected, relayed, round_trip]: [f64; 3]) {
     metrics::gauge!("holdfast_peer_connected", "peer" => peer.to_string()).set(connected);
     metrics::gauge!("holdfast_peer_relayed", "peer" => peer.to_string()).set(relayed);
@@ -308,6 +328,14 @@ fn list(nodes: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shard_needs_a_majority_of_working_disks() {
+        assert!(has_working_majority(&[1, 2, 3], |node| node == 1));
+        assert!(!has_working_majority(&[1, 2, 3], |node| node <= 2));
+        assert!(has_working_majority(&[1, 2, 3, 4, 5], |node| node <= 2));
+        assert!(has_working_majority(&[], |_| true));
+    }
 
     #[test]
     fn crashed_peers_count_towards_isolation() {

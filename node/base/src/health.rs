@@ -370,6 +370,7 @@ impl Worries {
             false => format!(" ({detail})"),
         };
         let others = match (unfit.may_lead, unfit.devices) {
+            _ if unfit.reason == "disk_stalled" => "it is not ready, and a shard stops if most of its disks hang",
             (_, Devices::No) => "it is not ready, the others serve meanwhile",
             (false, _) => "it gives its leaderships away, the others serve meanwhile",
             (true, Devices::Elsewhere) => "devices should be sent to other nodes",
