@@ -11,6 +11,7 @@ use cluster::api::{FeedCursor, FeedFrom, FeedGroup, FeedPart};
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
 use cluster::quota::{ShareExceeded, SharedLimit};
 use futures::future::try_join_all;
+use node_base::access::permission::Permission;
 use node_base::route::{self, Begin, Note, Route, Told, NAME_CHARS_MAX, ROUTES_MAX};
 use node_base::stamp;
 use serde::{Deserialize, Serialize};
@@ -138,6 +139,11 @@ async fn show(context: &Context, name: &str) -> Result<HttpResponse, Problem> {
     responses((status = 200, description = "Records are sent from now on. A route that was there goes on where it is", body = RouteView),
         (status = 409, description = "There are as many routes as there may be")))]
 pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+    let read_feed = Permission::DevicesRead;
+    if !context.principal.permissions.has(read_feed) {
+        let detail = format!("a route exports the feed, so the token also needs {}", read_feed.name());
+        return Err(Problem::new(Kind::Forbidden, detail).with("permission", read_feed.name()));
+    }
     let name = name.into_inner();
     if !route::is_name(&name) {
         let detail = format!("a route's name has 1 to {NAME_CHARS_MAX} letters, digits and -._");

@@ -125,6 +125,15 @@ async fn every_route_is_open_to_the_roles_that_have_its_permission_and_to_no_oth
 }
 
 #[actix_web::test]
+async fn a_token_that_cannot_read_the_feed_cannot_route_it() {
+    let edge = edge();
+    let (_, writer) = edge.token("owner", &["messages:write"]).await;
+    let route = r#"{"feed":"telemetry","to":"pager"}"#;
+    let refused = send(json(edge.with(&writer, "PUT", "/routes/all"), route)).await;
+    assert_eq!(refused.problem(403, "forbidden")["permission"], "devices:read");
+}
+
+#[actix_web::test]
 async fn scopes_narrow_and_nobody_hands_out_more_than_they_have() {
     let edge = edge();
     let (_, reader) = edge.token("owner", &["devices:read", "tokens:write"]).await;
