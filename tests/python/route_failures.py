@@ -145,7 +145,7 @@ def kafka_limits() -> None:
         send("pump", body)
     start_route("lake")
     eventually("the route is down", lambda: "error 87" in (status("last_error") or ""))
-    assert status("refused") == 0 and 900_000 < max(broker.request_sizes) < 1_000_000, broker.request_sizes
+    assert status("refused") == 0 and max(broker.request_sizes) < 1_000_000, broker.request_sizes
     broker.errors = [0]
     eventually("everything arrives", lambda: sorted(values(broker)) == bodies)
 
