@@ -358,9 +358,7 @@ fn a_restore_falls_back_past_damaged_objects_and_says_so() {
     let lost = cluster(1, place, &[]);
     backed_up(&lost);
     let http = lost.http(1);
-    for id in ["lamp-1", "private-1"] {
-        http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
-    }
+    http.send("PUT", "/api/v1/devices/private-1", &[], "").expect(201);
     let create = [
         "backup",
         "create",
@@ -369,7 +367,12 @@ fn a_restore_falls_back_past_damaged_objects_and_says_so() {
         "--output",
         "json",
     ];
-    let before_erasure = holdfast(&create, &[]).json()["restorable"].as_str().unwrap().to_owned();
+    holdfast(&create, &[]).json();
+    let lamp = http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201).json();
+    let before_erasure = eventually("a restore point after all new full backups", || {
+        let restorable = http.get("/api/v1/backups").json()["restorable"].as_str()?.to_owned();
+        (Some(restorable.as_str()) > lamp["updated_at"].as_str()).then_some(restorable)
+    });
     http.send("DELETE", "/api/v1/devices/private-1?erase=true", &[], "")
         .expect(204);
     lost.kill(1);
