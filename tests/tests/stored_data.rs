@@ -443,7 +443,10 @@ fn restore(release: &Path, stored: &BTreeMap<String, Value>) {
     let cluster = Cluster::start_in(dir, &[("HOLDFAST_RETENTION_TELEMETRY_AGE", "3650d")]);
     let (http, mut found) = (cluster.http(1), Vec::new());
     for (name, before) in stored {
-        if RESTORED_UNCHANGED.iter().any(|part| name.contains(part)) {
+        if name.ends_with("/keys") {
+            // Connection strings contain the address of the new cluster.
+            assert_eq!(before["primary_key"], document(&http, name)["primary_key"], "{name}");
+        } else if RESTORED_UNCHANGED.iter().any(|part| name.contains(part)) {
             differences(before, &document(&http, name), name, &mut found);
         } else if name.ends_with("/twin") {
             let now = document(&http, name);
