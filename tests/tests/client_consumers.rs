@@ -447,6 +447,48 @@ fn each_groups_lag_is_exported_by_one_node() {
 }
 
 #[test]
+fn a_persistent_session_resumes_each_of_its_subscriptions() {
+    let cluster = cluster(1);
+    let (admin, node, token) = (cluster.http(1), cluster.node(1), cluster.file().token);
+    admin.send("PUT", "/api/v1/devices/lamp", &[], "").expect(201);
+    let connect = || {
+        // MQTT 3.1.1 with a user name and a password, without the clean-session flag.
+        let fields = [
+            raw::text("MQTT"),
+            vec![4, 0xc0, 0, 60],
+            raw::text("lake"),
+            raw::text("test"),
+            raw::text(&token),
+        ];
+        let mut client = Raw::open(node.mqtt);
+        client.send(&raw::packet(0x10, &fields.concat()));
+        assert_eq!(client.next_packet().unwrap().1[1], 0);
+        client
+    };
+    let subscribe_to = |client: &mut Raw, device: &str| {
+        client.send(&raw::subscribe(4, 1, format!("devices/{device}/telemetry"), 0));
+        assert_eq!(client.next_packet().unwrap().0, 0x90);
+    };
+    let mut client = connect();
+    subscribe_to(&mut client, "pump");
+    subscribe_to(&mut client, "lamp");
+    drop(client);
+    eventually("the first connection has ended", || {
+        (admin.metric("holdfast_mqtt_readers ") == 0.0).then_some(())
+    });
+    send(&admin, "1");
+    admin
+        .send("POST", "/api/v1/devices/lamp/telemetry", &[], "2")
+        .expect(201);
+    let mut client = connect();
+    for device in ["pump", "lamp"] {
+        subscribe_to(&mut client, device);
+        let (_, publish) = client.next_packet().unwrap();
+        assert!(contains(&publish, device), "{device}");
+    }
+}
+
+#[test]
 fn kafka_clients_get_kafkas_answers() {
     let cluster = cluster(1);
     let mut client = kafka(&cluster.node(1), &cluster.file().token).unwrap();

@@ -50,6 +50,8 @@ const WAIT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Between looks at the groups, the token and the clock.
 const LOOK: Duration = Duration::from_secs(2);
+/// How long after connecting a further subscription of a persistent session starts at the session's stored offsets.
+const RESUBSCRIBE_WINDOW: Duration = Duration::from_secs(30);
 /// For a question about a group or the end of a feed.
 const DEADLINE: Duration = Duration::from_secs(5);
 
@@ -106,6 +108,11 @@ struct Session<'a> {
     leaps: u64,
     /// Where the client was when it was here before, until it subscribes to that again.
     former: Option<BTreeMap<FeedPart, FeedCursor>>,
+    /// The offsets at which a persistent session resumed.
+    resumed: BTreeMap<FeedPart, u64>,
+    /// During a replay: the offset up to which each filter, by its text, has had its records already.
+    delivered: BTreeMap<FeedPart, BTreeMap<String, u64>>,
+    connected_at: Instant,
     queue: VecDeque<Due>,
     sent: BTreeMap<NonZeroU16, (Name, FeedPart, u64)>,
     last_id: u16,
@@ -129,6 +136,9 @@ impl Reading {
             look_at: now + LOOK,
             leaps: 0,
             former: None,
+            resumed: BTreeMap::new(),
+            delivered: BTreeMap::new(),
+            connected_at: now,
             queue: VecDeque::new(),
             sent: BTreeMap::new(),
             last_id: 0,
@@ -349,10 +359,34 @@ impl Session<'_> {
         .map_err(SubscribeError::Unavailable)?
         .then_some(())
         .ok_or(SubscribeAckReason::QuotaExceeded)?;
+        if share.is_none() && !is_known && self.connected_at.elapsed() < RESUBSCRIBE_WINDOW {
+            self.replay(&needed);
+        }
         let source = self.sources.entry(name).or_default();
         source.filters.retain(|known| known.text != wanted.text);
         source.filters.push(wanted);
         Ok(())
+    }
+
+    /// Clients repeat their subscriptions one by one, and all share the session's offsets. So a further filter reads the
+    /// records again that earlier filters have passed since the session resumed.
+    fn replay(&mut self, needed: &BTreeSet<FeedPart>) {
+        let leap = self.leap();
+        let Some(source) = self.sources.get_mut("") else {
+            return;
+        };
+        for (at, part) in &mut source.parts {
+            let Some(&resumed) = self.resumed.get(at) else { continue };
+            if !needed.contains(at) || part.next <= resumed {
+                continue;
+            }
+            let delivered = self.delivered.entry(*at).or_default();
+            for filter in &source.filters {
+                let until = delivered.entry(filter.text.clone()).or_default();
+                *until = part.next.max(*until);
+            }
+            (part.next, part.leap, part.is_read) = (resumed, leap, false);
+        }
     }
 
     fn parts_of(&self, filter: &Filter) -> BTreeSet<FeedPart> {
@@ -376,7 +410,9 @@ impl Session<'_> {
                 drop(self.backend().move_group(group.clone(), None, DEADLINE).await?);
             }
             let former = former.filter(|_| !self.reading.is_clean);
-            self.former = Some(former.map(|former| former.cursors).unwrap_or_default());
+            let cursors = former.map(|former| former.cursors).unwrap_or_default();
+            self.resumed = cursors.iter().map(|(part, cursor)| (*part, cursor.next)).collect();
+            self.former = Some(cursors);
         }
         let mut former = self.former.clone().unwrap_or_default();
         let mut begins = self
@@ -553,13 +589,18 @@ impl Session<'_> {
                 "a back end comes too late for some records"
             );
         }
+        let delivered = self.delivered.get(&at).filter(|_| !source.is_shared);
         for (number, bytes) in page.records().filter(|(_, bytes)| !bytes.is_empty()) {
             let Ok(record) = Record::read(at.0, bytes) else {
                 tracing::error!(shard = %at.1, number, "a record of a feed cannot be read");
                 continue;
             };
             let mut outgoing = told(at.1, tenant, &record);
-            if grant(&source.filters, &mut outgoing) {
+            let is_repeat = source.filters.iter().any(|filter| {
+                let until = delivered.and_then(|delivered| delivered.get(&filter.text));
+                until.is_some_and(|until| number < *until) && filter.matches(&outgoing.topic)
+            });
+            if !is_repeat && grant(&source.filters, &mut outgoing) {
                 part.sends(number);
                 let name = name.clone();
                 self.queue.push_back(Due {
@@ -571,6 +612,9 @@ impl Session<'_> {
             }
         }
         part.next = page.next().max(part.next);
+        if let (false, Some(delivered)) = (source.is_shared, self.delivered.get_mut(&at)) {
+            delivered.retain(|_, until| *until > part.next);
+        }
     }
 
     /// Writes what the client takes.

@@ -55,7 +55,8 @@ impl Part {
 
     /// Where whoever comes after this connection has to go on.
     fn cursor(&self) -> u64 {
-        self.waiting.first().copied().unwrap_or(self.next)
+        // During a replay, `next` can be before the unacknowledged records.
+        self.waiting.first().map_or(self.next, |first| self.next.min(*first))
     }
 
     pub fn wants_more(&self) -> bool {
