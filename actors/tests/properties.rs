@@ -113,6 +113,7 @@ impl Cluster {
                 // They have a row of their own.
                 self.head.shares.clone_from(&self.committed.shares);
                 self.head.rules.clone_from(&self.committed.rules);
+                self.head.rejections.clone_from(&self.committed.rejections);
             }
             Step::Ask(mut command) => {
                 aim(&mut command, &self.head);

@@ -502,7 +502,14 @@ mod tests {
                 metric.name.ends_with("_seconds") || metric.name.ends_with("_items"),
                 // The first name is Prometheus' own, and so is the form of the others.
                 metric.kind == Kind::Histogram
-                    || [names::PROCESS_START, names::CLOCK_OFFSET, names::BACKUP_RESTORABLE_AGE].contains(&metric.name),
+                    || [
+                        names::PROCESS_START,
+                        names::CLOCK_OFFSET,
+                        names::BACKUP_RESTORABLE_AGE,
+                        names::LOG_UNSYNCED_AGE,
+                        names::PEER_ROUND_TRIP
+                    ]
+                    .contains(&metric.name),
                 "{}",
                 metric.name
             );
