@@ -53,12 +53,29 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => prop::collection::vec(courier_step(), 1..80),
     ];
     (0..4u32, story).prop_map(|(delay_secs, mut steps)| {
+        // Random commands seldom resend a publish exactly.
+        if delay_secs == 3 {
+            steps.splice(0..0, [publish(1, false), publish(2, true)].map(Step::Ask));
+        }
         // Most begin with a device that is there and connected.
         if delay_secs > 0 {
             steps.insert(0, Step::Ask(connect(delay_secs)));
         }
         steps
     })
+}
+
+fn publish(ordinal: u64, dup: bool) -> Command {
+    let delivery = Some(Delivery {
+        packet_id: 1,
+        dup,
+        digest: 1,
+    });
+    let fence = Fence { generation: 1, ordinal };
+    Command::RecordTelemetry {
+        origin: Origin::Session { fence, delivery },
+        telemetry: Telemetry::default(),
+    }
 }
 
 fn connect(will_delay_secs: u32) -> Command {
