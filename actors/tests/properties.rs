@@ -55,7 +55,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     (0..4u32, story).prop_map(|(delay_secs, mut steps)| {
         // Random commands seldom resend a publish exactly.
         if delay_secs == 3 {
-            steps.splice(0..0, [publish(1, false), publish(2, true)].map(Step::Ask));
+            steps.splice(0..0, [qos1(1, false), qos1(2, true)].map(Step::Ask));
         }
         // Most begin with a device that is there and connected.
         if delay_secs > 0 {
@@ -65,7 +65,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-fn publish(ordinal: u64, dup: bool) -> Command {
+fn qos1(ordinal: u64, dup: bool) -> Command {
     let delivery = Some(Delivery {
         packet_id: 1,
         dup,
