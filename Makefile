@@ -2,7 +2,7 @@
 #
 # Slow things live outside the checkout, so that a clean clone starts warm: the RocksDB archive, the
 # build directory and a Python environment are kept in HOLDFAST_CACHE (default ~/.cache/holdfast).
-# One profile (release) for everything, so that nothing is compiled twice.
+# The program is built with the `release` profile; tests and lints use `quick`, which compiles much faster.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -14,6 +14,8 @@ export HOLDFAST_CACHE
 # RocksDB is built once per version and set of features (.ci/setup-build.sh) and linked from then on.
 ROCKSDB_VERSION := $(shell awk '/^name = "librocksdb-sys"$$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock)
 ROCKSDB_LIB_DIR ?= $(HOLDFAST_CACHE)/rocksdb/$(ROCKSDB_VERSION)-lz4
+# Tests and lints link a prebuilt RocksDB where the machine can install one (.ci/setup-rocksdb.sh).
+TEST_ROCKSDB_DIR := $(HOLDFAST_CACHE)/rocksdb/$(ROCKSDB_VERSION)-tests
 ROCKSDB_STATIC ?= 1
 CARGO_TARGET_DIR ?= $(HOLDFAST_CACHE)/target
 HOLDFAST_PYTHON ?= $(HOLDFAST_CACHE)/venv/bin/python
@@ -22,9 +24,10 @@ export ROCKSDB_LIB_DIR ROCKSDB_STATIC CARGO_TARGET_DIR HOLDFAST_PYTHON HOLDFAST_
 
 export CARGO ?= cargo
 FLAGS := --release --locked
-TESTS := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
+RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
+TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
-.PHONY: help setup setup-build build planted package names demo check test soak chaos fuzz bench verify fmt clippy python node console console-check pictures
+.PHONY: help setup setup-build setup-rocksdb build planted package names demo check test soak chaos fuzz bench verify fmt clippy python node console console-check pictures
 
 help: ## show this
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -32,7 +35,10 @@ help: ## show this
 setup-build: ## check Rust and the C++ build tools, and build RocksDB once
 	@.ci/setup-build.sh
 
-setup: setup-build ## install what the tests need (as root), or say what is missing
+setup-rocksdb:
+	@.ci/setup-rocksdb.sh $(TEST_ROCKSDB_DIR)
+
+setup: setup-rocksdb ## install what the tests need (as root), or say what is missing
 	@.ci/setup.sh $(SETUP_MODE)
 
 build: setup-build ## build the program into bin/holdfast
@@ -60,7 +66,7 @@ test: setup ## run every test, each kind at least once
 	$(TESTS)
 
 soak: build setup ## run the long matrices too, with the program as it ships: kills, power cuts, catch-up
-	HOLDFAST_SOAK=1 $(TESTS) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --patience 14400
+	HOLDFAST_SOAK=1 $(RUNNER) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --patience 14400
 
 DRILLS := $(notdir $(basename $(wildcard chaos/drills/*.toml)))
 
@@ -85,8 +91,8 @@ verify: fmt clippy python node console-check test ## what a change must pass: fo
 fmt:
 	$(CARGO) fmt --all -- --check
 
-clippy: setup-build
-	$(CARGO) clippy $(FLAGS) --workspace --all-targets -- -D warnings
+clippy: setup-rocksdb
+	ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(CARGO) clippy --profile quick --locked --workspace --all-targets -- -D warnings
 
 node: setup
 	cd tests/node && NODE_PATH=$(HOLDFAST_CACHE)/node/node_modules $(HOLDFAST_CACHE)/node/node_modules/.bin/eslint .

@@ -6,7 +6,6 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 from jobs import Program
@@ -23,11 +22,8 @@ def our_packages(cargo: str) -> list[str]:
     return [package["name"] for package in json.loads(told.stdout)["packages"]]
 
 
-def quick_profile(cargo: str) -> Iterator[str]:
-    """Our own packages compile in a third of the time; what they depend on stays as it ships, and is shared."""
-    for package in our_packages(cargo):
-        for setting in ("opt-level=1", "codegen-units=64"):
-            yield f"--config=profile.release.package.{package}.{setting}"
+def profile(is_shipped: bool) -> str:
+    return f"--profile={'release' if is_shipped else 'quick'}"
 
 
 class BuildFailed(Exception):
@@ -44,12 +40,13 @@ def build(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None
     Always for the whole workspace: for fewer packages cargo would compile dependencies again, with fewer features.
     """
     cargo = os.environ.get("CARGO", "cargo")
-    command = [cargo, *(() if is_shipped else quick_profile(cargo)), "test", "--release", "--locked", "--workspace"]
-    command += ["--no-run", "--message-format=json", *more]
+    command = [cargo, "test", profile(is_shipped), "--locked", "--workspace", "--no-run", "--message-format=json"]
+    command += more
+    environment = os.environ if is_shipped else {**os.environ, "RUSTC_WORKSPACE_WRAPPER": str(ROOT / ".ci/rustc.sh")}
     programs: list[Program] = []
     product: Path | None = None
     is_of_sources = False
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT, env=environment) as process:
         assert process.stdout is not None
         for line in process.stdout:
             message = json.loads(line)
@@ -84,5 +81,5 @@ def build_surely(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path
     print("no line of the sources is to blame: building our packages from nothing", file=sys.stderr, flush=True)
     cargo = os.environ.get("CARGO", "cargo")
     ours = [f"--package={package}" for package in our_packages(cargo)]
-    subprocess.run([cargo, "clean", "--release", "--locked", *ours], check=True, cwd=ROOT)
+    subprocess.run([cargo, "clean", profile(is_shipped), "--locked", *ours], check=True, cwd=ROOT)
     return build(is_shipped, more)

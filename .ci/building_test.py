@@ -42,7 +42,7 @@ class Building(unittest.TestCase):
             return (directory / "cleaned").read_text().strip()
 
     def test_objects_that_no_longer_link_are_built_from_nothing(self) -> None:
-        self.assertEqual(self.build([]), "clean --release --locked --package=node")
+        self.assertEqual(self.build([]), "clean --profile=release --locked --package=node")
         self.assertEqual(self.called, ["test", "metadata", "clean", "test"])
 
     def test_an_error_of_the_sources_is_told_at_once(self) -> None:

@@ -1,10 +1,18 @@
-# Shared by setup-build.sh and setup.sh, which each define missing_packages.
+# Shared by the setup scripts. A script that calls install_packages defines missing_packages.
 # shellcheck shell=bash
 
 cache=${HOLDFAST_CACHE:-$HOME/.cache/holdfast}
 
 say() { printf 'setup: %s\n' "$*" >&2; }
 fail() { say "$@"; exit 1; }
+
+# The locked version of librocksdb-sys, such as 0.19.0+11.8.1: RocksDB's own version follows the plus sign.
+rocksdb_version() {
+  awk '/^name = "librocksdb-sys"$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock | grep . ||
+    fail 'Cargo.lock names no librocksdb-sys'
+}
+
+compiled_rocksdb_directory() { echo "${ROCKSDB_LIB_DIR:-$cache/rocksdb/$(rocksdb_version)-lz4}"; }
 
 # Installs what missing_packages prints, as root; otherwise prints the command and exits with 1.
 install_packages() {

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Prepares a machine to build Holdfast: checks Rust, g++, make and libclang, and compiles RocksDB once, outside the
 # checkout. Installs nothing that only tests need. Safe to run repeatedly.
+#
+#   .ci/setup-build.sh [--without-rocksdb]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/common.sh
@@ -51,9 +53,8 @@ libclang_package() {
 # 27 minutes of CPU time in C++, once per version: the archive is kept, the build directory is not.
 build_rocksdb() {
   local version library
-  version=$(awk '/^name = "librocksdb-sys"$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock)
-  [ -n "$version" ] || fail 'Cargo.lock names no librocksdb-sys'
-  library=${ROCKSDB_LIB_DIR:-$cache/rocksdb/$version-lz4}
+  version=$(rocksdb_version)
+  library=$(compiled_rocksdb_directory)
   [ ! -s "$library/librocksdb.a" ] || return 0
   say "building RocksDB $version once, into $library (about 15 minutes on two cores)"
   mkdir -p "$library"
@@ -80,14 +81,15 @@ build_rocksdb() {
 # look older, with the other's paths in it. So a directory belongs to one checkout at a time; what
 # comes from elsewhere stays built.
 claim_build_directories() {
-  local build owner
+  local build owner profile
   for build in "${CARGO_TARGET_DIR:-$PWD/target}" "$cache/target-planted"; do
     owner=$build/checkout
     [ "$(cat "$owner" 2>/dev/null)" != "$PWD" ] || continue
-    if [ -d "$build/release" ]; then
-      say "building anew what another checkout has built in $build"
-      CARGO_TARGET_DIR=$build cargo clean --quiet --release --workspace
-    fi
+    for profile in release quick; do
+      [ -d "$build/$profile" ] || continue
+      say "removing what another checkout has built in $build/$profile"
+      CARGO_TARGET_DIR=$build cargo clean --quiet --profile "$profile" --workspace
+    done
     mkdir -p "$build"
     printf '%s\n' "$PWD" >"$owner"
   done
@@ -96,5 +98,5 @@ claim_build_directories() {
 check_rust
 install_packages
 mkdir -p "$cache"
-build_rocksdb
+[ "${1:-}" = --without-rocksdb ] || build_rocksdb
 claim_build_directories

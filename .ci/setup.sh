@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the clients, servers and linters that the tests need. `make setup` runs it after setup-build.sh.
+# Installs the clients, servers and linters that the tests need. `make setup` runs it after setup-rocksdb.sh.
 #
 #   .ci/setup.sh [--complete]
 #
