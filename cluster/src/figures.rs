@@ -1,16 +1,28 @@
-//! What a node remembers of its last hour: a few figures every ten seconds, for people who look back.
+//! The last hour of a few metrics, sampled every ten seconds, for the console's charts.
+//!
+//! Each node keeps the samples of all nodes, in memory and in one file, so the history outlives the node that it
+//! describes. It is not replicated state: losing it loses nothing else.
 
-use std::collections::VecDeque;
-use std::sync::Mutex;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use actors::id::NodeId;
 use actors::time::Timestamp;
+use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
-/// From one moment to the next.
+use crate::storage::file;
+
+/// The sampling interval.
 pub const FIGURES_EVERY: Duration = Duration::from_secs(10);
-/// An hour of them, in 20 KiB.
+/// Samples kept per node: one hour, in 20 KiB.
 pub const FIGURES_MAX: usize = 360;
+const RETENTION_MS: u64 = 3_600_000;
+/// In the data directory.
+const FILE: &str = "metrics-history";
 
 /// One moment of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,23 +41,76 @@ pub struct Figures {
     pub memory_bytes: u64,
 }
 
-/// The oldest go first.
+/// The retained samples of one node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NodeHistory {
+    pub node: NodeId,
+    /// False if the node did not respond: its newest samples may be missing.
+    pub is_reachable: bool,
+    /// Oldest first.
+    pub samples: Vec<Figures>,
+}
+
+type Samples = BTreeMap<NodeId, BTreeMap<Timestamp, Figures>>;
+
+/// The samples of every node, as far as this node has received them.
 #[derive(Debug, Default)]
-pub struct LastHour(Mutex<VecDeque<Figures>>);
+pub struct LastHour(Mutex<Samples>);
 
 impl LastHour {
-    pub fn add(&self, figures: Figures) {
-        let mut kept = self.0.lock().expect("no holder of this lock panics");
-        if kept.len() == FIGURES_MAX {
-            kept.pop_front();
+    /// Starts empty if the file is missing or damaged.
+    pub fn load(dir: &Path) -> Self {
+        let decode = |body: Vec<u8>| codec::decode::<Samples>(&body).map_err(|e| io::Error::other(e.to_string()));
+        match file::read(&dir.join(FILE)).and_then(|body| body.map(decode).transpose()) {
+            Ok(samples) => Self(Mutex::new(samples.unwrap_or_default())),
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the metrics history; starting without it");
+                Self::default()
+            }
         }
-        kept.push_back(figures);
     }
 
-    /// The oldest first.
-    pub fn all(&self) -> Vec<Figures> {
-        let kept = self.0.lock().expect("no holder of this lock panics");
-        kept.iter().copied().collect()
+    /// Blocks until the file is durable.
+    ///
+    /// # Errors
+    /// The write failed; the previous file is intact.
+    pub fn save(&self, dir: &Path) -> io::Result<()> {
+        let body = codec::encode(&*self.lock());
+        file::replace(&dir.join(FILE), &body)
+    }
+
+    /// Adds samples of a node. Existing ones stay, because a node that restarted may have lost some.
+    pub fn merge(&self, node: NodeId, samples: &[Figures]) {
+        let mut all = self.lock();
+        let kept = all.entry(node).or_default();
+        kept.extend(samples.iter().map(|sample| (sample.at, *sample)));
+        while kept.len() > FIGURES_MAX {
+            kept.pop_first();
+        }
+    }
+
+    /// Removes samples that are more than an hour from `now`, and nodes that have none left.
+    pub fn expire(&self, now: Timestamp) {
+        self.lock().retain(|_, kept| {
+            kept.retain(|at, _| at.0.abs_diff(now.0) <= RETENTION_MS);
+            !kept.is_empty()
+        });
+    }
+
+    /// Oldest first.
+    pub fn of(&self, node: NodeId) -> Vec<Figures> {
+        let all = self.lock();
+        all.get(&node)
+            .map_or_else(Vec::new, |kept| kept.values().copied().collect())
+    }
+
+    /// The nodes that have samples, including removed ones.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.lock().keys().copied().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Samples> {
+        self.0.lock().expect("no holder of this lock panics")
     }
 }
 
@@ -53,16 +118,45 @@ impl LastHour {
 mod tests {
     use super::*;
 
+    fn samples(times: impl IntoIterator<Item = u64>) -> Vec<Figures> {
+        let sample = |at| Figures {
+            at: Timestamp(at),
+            ..Figures::default()
+        };
+        times.into_iter().map(sample).collect()
+    }
+
     #[test]
-    fn an_hour_is_kept_and_no_more() {
+    fn retention_is_bounded_by_count_and_age() {
         let hour = LastHour::default();
-        for second in 0..FIGURES_MAX as u64 + 2 {
-            hour.add(Figures {
-                at: Timestamp(second),
-                ..Figures::default()
-            });
-        }
-        let kept: Vec<u64> = hour.all().iter().map(|figures| figures.at.0).collect();
-        assert_eq!((kept.len(), kept[0]), (FIGURES_MAX, 2));
+        let count = FIGURES_MAX as u64;
+        hour.merge(1, &samples(0..count + 2));
+        hour.merge(2, &samples([5]));
+        assert_eq!(hour.of(1), samples(2..count + 2));
+        hour.expire(Timestamp(RETENTION_MS + count));
+        assert_eq!((hour.nodes(), hour.of(1)), (vec![1], samples([count, count + 1])));
+    }
+
+    #[test]
+    fn a_peer_that_lost_its_samples_does_not_erase_the_copy() {
+        let hour = LastHour::default();
+        hour.merge(2, &samples([10, 20]));
+        hour.merge(2, &samples([20, 30]));
+        hour.merge(2, &[]);
+        hour.merge(2, &samples([50]));
+        assert_eq!(hour.of(2), samples([10, 20, 30, 50]));
+    }
+
+    #[test]
+    fn history_survives_a_restart_and_a_damaged_file_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let hour = LastHour::load(dir.path());
+        hour.merge(1, &samples([10]));
+        hour.merge(3, &samples([11, 21]));
+        hour.save(dir.path()).unwrap();
+        let loaded = LastHour::load(dir.path());
+        assert_eq!((loaded.of(1), loaded.of(3)), (samples([10]), samples([11, 21])));
+        std::fs::write(dir.path().join(FILE), b"nonsense").unwrap();
+        assert!(LastHour::load(dir.path()).nodes().is_empty());
     }
 }

@@ -3,6 +3,7 @@
 mod alarms;
 mod consumer_lag;
 mod feed;
+mod history;
 mod jobs;
 mod live;
 mod merged;
@@ -38,7 +39,6 @@ use crate::catalog::{Access, Catalog, CatalogCommand, Definitions, Images, Tenan
 use crate::config::ClusterConfig;
 use crate::fatal::Fatal;
 use crate::faults::Faults;
-use crate::figures::Figures;
 use crate::fitness::{Fitness, Reason, Unfit};
 use crate::freshness::Freshness;
 use crate::images::ImageStore;
@@ -351,11 +351,6 @@ impl Cluster {
             }
         };
         Ok(())
-    }
-
-    /// Keeps how this node is now, for whoever looks back at the last hour.
-    pub fn remember(&self, figures: Figures) {
-        self.running.service.last_hour.add(figures);
     }
 
     /// The feature level that is used.

@@ -196,7 +196,7 @@ pub async fn start(
         scan_turn: tokio::sync::Mutex::default(),
         feeds,
         doors: OnceLock::new(),
-        last_hour: LastHour::default(),
+        last_hour: LastHour::load(&config.data_dir),
         delivery_errors: Default::default(),
         policy: config.policy.clone(),
     });

@@ -134,7 +134,7 @@ impl Request for LookBack {
     type Answer = Vec<Figures>;
 
     async fn answer(self, service: &Service) -> Result<Vec<Figures>, CallError> {
-        Ok(service.last_hour.all())
+        Ok(service.last_hour.of(service.router.node))
     }
 }
 

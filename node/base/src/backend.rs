@@ -21,6 +21,7 @@ use cluster::audit::{AuditAsk, AuditTold, ChainId, Found, Head, Note, Search};
 use cluster::catalog::jobs::{JobKey, Tally};
 use cluster::catalog::{Access, Catalog, Definitions, Jobs, Tenants};
 use cluster::faults::Faults;
+use cluster::figures::NodeHistory;
 use cluster::fitness::Unfit;
 use cluster::quota::{ConnectionSlot, Meter, Use};
 use cluster::requests::protocol::{Ask, AskResult, Refused};
@@ -196,6 +197,10 @@ pub trait Backend: Send + Sync + 'static {
     fn leader(&self, _shard: ShardId) -> Option<NodeId> {
         None
     }
+    /// The last hour of every node. Empty for a backend that takes no samples.
+    fn history(&self) -> LocalBoxFuture<'_, Vec<NodeHistory>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
     /// Nodes that lead shards of devices.
     fn leaders(&self) -> BTreeSet<NodeId> {
         let shards = (0..self.shard_count()).map(ShardId);
@@ -257,6 +262,10 @@ pub trait Backend: Send + Sync + 'static {
 pub struct KeyWrapping(pub Cluster);
 
 impl Backend for KeyWrapping {
+    fn history(&self) -> LocalBoxFuture<'_, Vec<NodeHistory>> {
+        Box::pin(self.0.history())
+    }
+
     fn shard_of(&self, device: &DeviceKey) -> ShardId {
         self.0.shard_of(device)
     }

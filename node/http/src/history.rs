@@ -1,25 +1,18 @@
-//! The last hour of all nodes, as each of them remembers it.
-
-use std::time::Duration;
+//! The last hour of all nodes, including those that are down.
 
 use actix_web::HttpResponse;
-use actors::id::NodeId;
-use cluster::figures::{Figures, FIGURES_EVERY};
-use cluster::requests::node::LookBack;
+use cluster::figures::{Figures, NodeHistory, FIGURES_EVERY};
 use node_base::stamp;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::context::Context;
 
-/// For one node: who looks sees the others meanwhile.
-const PATIENCE: Duration = Duration::from_secs(2);
-
 #[derive(Debug, Serialize, ToSchema)]
 pub struct HistoryView {
     /// From one moment to the next.
     pub step_secs: u64,
-    /// Those that answer.
+    /// All members, and removed nodes that still have samples.
     pub nodes: Vec<NodeHistoryView>,
 }
 
@@ -27,6 +20,8 @@ pub struct HistoryView {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct NodeHistoryView {
     pub id: u64,
+    /// False if the node did not respond. Its samples are then a copy, and the newest may be missing.
+    pub reachable: bool,
     pub at: Vec<String>,
     /// Connected devices.
     pub connections: Vec<u32>,
@@ -46,12 +41,14 @@ fn rounded(value: f64) -> f64 {
 }
 
 impl NodeHistoryView {
-    fn new(node: NodeId, figures: &[Figures]) -> Self {
+    fn new(history: &NodeHistory) -> Self {
         fn each<T>(figures: &[Figures], of: impl Fn(&Figures) -> T) -> Vec<T> {
             figures.iter().map(of).collect()
         }
+        let figures = history.samples.as_slice();
         Self {
-            id: node,
+            id: history.node,
+            reachable: history.is_reachable,
             at: each(figures, |figures| stamp::text(figures.at)),
             connections: each(figures, |figures| figures.connections),
             messages_per_sec: each(figures, |figures| rounded(figures.messages)),
@@ -68,20 +65,9 @@ impl NodeHistoryView {
 #[utoipa::path(get, path = "/api/v1/cluster/history", tag = "cluster", operation_id = "getHistory",
     responses((status = 200, description = "The last hour, every ten seconds", body = HistoryView)))]
 pub async fn get(context: Context) -> HttpResponse {
-    let catalog = context.app.backend.catalog();
-    let asks = catalog.present().map(|(node, _)| {
-        let context = &context;
-        async move {
-            let figures = tokio::time::timeout(PATIENCE, context.ask(node, LookBack))
-                .await
-                .ok()?
-                .ok()?;
-            Some(NodeHistoryView::new(node, &figures))
-        }
-    });
-    let nodes = futures::future::join_all(asks).await;
+    let history = context.app.backend.history().await;
     HttpResponse::Ok().json(HistoryView {
         step_secs: FIGURES_EVERY.as_secs(),
-        nodes: nodes.into_iter().flatten().collect(),
+        nodes: history.iter().map(NodeHistoryView::new).collect(),
     })
 }

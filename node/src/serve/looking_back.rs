@@ -1,7 +1,9 @@
-//! Keeps what people look back at: figures of this node, and since when there is something to worry about.
+//! Samples this node's metrics for the console's charts, and records since when each cluster problem exists.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use actors::time::Timestamp;
 use cluster::figures::FIGURES_EVERY;
 use cluster::Cluster;
 use node_base::clock::now;
@@ -9,21 +11,56 @@ use node_base::observe::metrics::Metrics;
 use node_base::observe::sampler::Sampler;
 use node_http::HttpServer;
 
-/// All nodes are asked then.
-const FIGURES_A_WORRY: u32 = 3;
+/// Sampling intervals between two status queries, which contact all nodes.
+const INTERVALS_PER_STATUS: u32 = 3;
+/// All nodes sample at the same offset into an interval, so each interval has one sample of each node.
+const SAMPLE_OFFSET_MS: u64 = 1_000;
+/// By then the other nodes have taken their samples.
+const CHECKPOINT_OFFSET_MS: u64 = 2_000;
 
-/// For as long as the node runs.
+/// Runs until the node stops.
 pub fn keep(cluster: Cluster, metrics: Metrics, http: Arc<HttpServer>) {
+    // Separate tasks: neither a hung peer nor a hung disk may delay sampling.
+    let (sampled, checkpointed) = (cluster.clone(), cluster.clone());
     actix_rt::spawn(async move {
         let mut sampler = Sampler::default();
-        for turn in 0_u32.. {
-            if let Some(figures) = sampler.look(&metrics.render(), now()) {
-                cluster.remember(figures);
+        loop {
+            if let Some(sample) = sampler.look(&metrics.render(), now()) {
+                sampled.record_sample(sample);
             }
-            if turn % FIGURES_A_WORRY == 1 {
-                http.notice(&cluster.status().await);
-            }
-            tokio::time::sleep(FIGURES_EVERY).await;
+            tokio::time::sleep(until_offset(now(), SAMPLE_OFFSET_MS)).await;
         }
     });
+    actix_rt::spawn(async move {
+        loop {
+            tokio::time::sleep(until_offset(now(), CHECKPOINT_OFFSET_MS)).await;
+            checkpointed.checkpoint_history().await;
+        }
+    });
+    actix_rt::spawn(async move {
+        tokio::time::sleep(FIGURES_EVERY).await;
+        loop {
+            http.notice(&cluster.status().await);
+            tokio::time::sleep(FIGURES_EVERY * INTERVALS_PER_STATUS).await;
+        }
+    });
+}
+
+/// The time until `offset_ms` into the next sampling interval.
+fn until_offset(now: Timestamp, offset_ms: u64) -> Duration {
+    let interval_ms = FIGURES_EVERY.as_secs() * 1_000;
+    Duration::from_millis(interval_ms - now.0 % interval_ms + offset_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_early_or_late_timer_still_gives_one_sample_per_interval() {
+        for now in [20_000, 20_999, 21_000, 21_400, 29_999] {
+            let wait = until_offset(Timestamp(now), SAMPLE_OFFSET_MS);
+            assert_eq!(u128::from(now) + wait.as_millis(), 31_000, "{now}");
+        }
+    }
 }
