@@ -110,6 +110,8 @@ fn profiles_are_listed_and_shown() {
         "gateway",
         "firmware-updater",
         "bad-citizen",
+        "sleeping-sensor",
+        "data-logger",
     ] {
         assert!(text.contains(name), "{name} is missing in {text}");
         assert!(sim(&["profiles", name]).1.contains("title ="), "{name}");

@@ -86,8 +86,8 @@ pub fn scenario(drill: &Drill, seed: u64, plan: &[Planned], reach: &Reach) -> St
     target.insert("http".into(), list(&reach.http));
     target.insert("token_env".into(), reach.token_env.clone().into());
     whole.insert("target".into(), Value::Table(target));
-    run(&mut whole);
     let begins = drill.phases.ramp.0 + drill.phases.steady.0;
+    run(&mut whole, begins + drill.phases.faults.0);
     fleets(&mut whole, plan, begins, &reach.prefix);
     whole.insert("phase".into(), Value::Array(phases(drill, plan)));
     // Faults make desired changes late; `desired_arrives` judges them after the heal.
@@ -104,8 +104,11 @@ fn take(whole: &mut Table, name: &str) -> Table {
 }
 
 /// Devices that come back soon, and are given up on soon, make faults and heals visible.
-fn run(whole: &mut Table) {
+/// Sleeping devices stay online once the faults end, so that presence and liveness can be checked exactly.
+fn run(whole: &mut Table, faults_end: Duration) {
     let mut run = take(whole, "run");
+    run.entry("outages_until")
+        .or_insert_with(|| Span(faults_end).to_string().into());
     for (key, value) in [
         ("ack_timeout", "5s"),
         ("backoff_max", "2s"),

@@ -12,6 +12,12 @@ use crate::profiles::citizen::{self, Habits};
 use crate::profiles::outage::Outages;
 use crate::profiles::updating::{Act, Order, Step, Updater};
 
+/// Scenario µs; `u64::MAX`: no limit.
+fn outages_until_us(cx: &Context) -> u64 {
+    let until = cx.plan.loaded.scenario.run.outages_until;
+    until.map_or(u64::MAX, |until| until.micros())
+}
+
 impl Machines {
     /// `from_us`: when the device connects first. Storms before are over, outages are stepped over.
     pub fn new(
@@ -36,6 +42,7 @@ impl Machines {
             // Counted from when the device connects.
             first.begins_us += plan.connect_us;
             first.ends_us += plan.connect_us;
+            first.limit(outages_until_us(cx));
         }
         Self {
             outages,
@@ -102,7 +109,7 @@ impl Device {
         self.answer_calls(now, cx);
         if self.machines.gone_us <= now {
             self.leave(u64::MAX, false, cx);
-        } else if let Some(until_us) = self.outage(now) {
+        } else if let Some(until_us) = self.outage(now, outages_until_us(cx)) {
             let graceful = self
                 .fleet
                 .profile
@@ -125,7 +132,7 @@ impl Device {
 
     /// The end of an outage that has begun. Those that passed while the device was away anyway are
     /// stepped over.
-    fn outage(&mut self, now: u64) -> Option<u64> {
+    fn outage(&mut self, now: u64, limit_us: u64) -> Option<u64> {
         let (outages, plan) = (
             self.machines.outages.as_mut()?,
             self.fleet.profile.connectivity.as_ref()?,
@@ -136,6 +143,7 @@ impl Device {
                 until = Some(outages.ends_us);
             }
             outages.next(plan, &mut self.rng);
+            outages.limit(limit_us);
         }
         until
     }

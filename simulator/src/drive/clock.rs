@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     begin: Instant,
+    begin_unix_us: u64,
     compression: f64,
 }
 
@@ -18,7 +19,16 @@ impl Clock {
                 .checked_sub(Duration::from_micros(unix - begin_unix_us))
                 .unwrap_or(now),
         };
-        Self { begin, compression }
+        Self {
+            begin,
+            begin_unix_us,
+            compression,
+        }
+    }
+
+    /// The start of the run, in ms since 1970.
+    pub fn begin_unix_ms(&self) -> i64 {
+        i64::try_from(self.begin_unix_us / 1_000).unwrap_or(i64::MAX)
     }
 
     /// 0 before the beginning.

@@ -18,7 +18,7 @@ use super::flight::Flights;
 use super::subject::{Backlog, Due, Subject};
 use super::wire::Wire;
 use crate::payloads::seeded_rng::{salt, SeededRng};
-use crate::plan::cursor::Sender;
+use crate::plan::cursor::{Sender, CLOCK_BEGINS_MS};
 use crate::plan::names;
 use crate::plan::roster::DevicePlan;
 use crate::profiles::answering::Answer;
@@ -142,7 +142,7 @@ impl Device {
     ///
     /// [`Plan::cursors_from`]: crate::plan::Plan::cursors_from
     pub fn new(
-        plan: DevicePlan,
+        mut plan: DevicePlan,
         fleet: Rc<FleetContext>,
         token: Token,
         is_rival: bool,
@@ -156,6 +156,9 @@ impl Device {
         } else {
             Version::V311
         };
+        if fleet.profile.real_time {
+            plan.habits.clock_skew_ms += cx.clock.begin_unix_ms() - CLOCK_BEGINS_MS;
+        }
         let machines = Machines::new(&plan, &fleet, is_rival, from_us, &mut rng, cx);
         let mut device = Self {
             endpoint: (plan.device as usize).wrapping_add(usize::from(is_rival)),

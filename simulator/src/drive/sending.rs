@@ -278,6 +278,9 @@ impl Device {
         self.twin.reports += 1;
         let k = self.twin.reports;
         let mut patch = self.twin.obeyed.reports();
+        if self.fleet.profile.twin.as_ref().is_some_and(|twin| twin.full_state) {
+            patch.extend(self.twin.obeyed.full_state());
+        }
         patch.append(&mut self.twin.to_report);
         patch.insert("sim".into(), serde_json::json!({ "run": cx.run, "k": k }));
         let payload = serde_json::to_vec(&patch).expect("a map of texts and numbers is JSON");

@@ -25,6 +25,10 @@ pub struct Profile {
     /// counted. 0: what is due while offline is dropped. 0..=1000000.
     #[serde(default = "thousand")]
     pub offline_queue: u32,
+    /// Whether `${time}` starts at the real start of the run instead of 1 January 2026. Needed for rules that use
+    /// event time. Payloads then differ between runs.
+    #[serde(default)]
+    pub real_time: bool,
     /// Variables of the payloads, by name.
     #[serde(default, rename = "var")]
     pub variables: BTreeMap<String, Variable>,
@@ -134,6 +138,9 @@ pub struct Twin {
     /// the device sends; others are for variables that follow.
     #[serde(default)]
     pub obey: Vec<String>,
+    /// Whether every report repeats all obeyed properties, and not only those that changed.
+    #[serde(default)]
+    pub full_state: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

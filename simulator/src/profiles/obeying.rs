@@ -63,6 +63,12 @@ impl Obeyed {
         changed.iter().filter_map(number).collect()
     }
 
+    /// Every obeyed property, as members of a patch.
+    pub fn full_state(&self) -> Map<String, Value> {
+        let member = |(name, value): &(String, f64)| (name.clone(), Value::from(*value));
+        self.numbers.iter().map(member).collect()
+    }
+
     pub fn has_reports(&self) -> bool {
         !self.changed.is_empty()
     }
@@ -93,6 +99,7 @@ mod tests {
         let twin = Twin {
             report_interval: None,
             obey: vec!["setpoint".into()],
+            full_state: false,
         };
         let mut obeyed = Obeyed::default();
         let patch = object(r#"{"setpoint":19.5,"colour":1,"sim":{"run":7,"k":3},"firmware":"2.0"}"#);
@@ -104,6 +111,7 @@ mod tests {
         assert_eq!(obeyed.number("setpoint"), Some(19.5));
         assert_eq!(obeyed.reports(), object(r#"{"setpoint":19.5}"#));
         assert_eq!(obeyed.reports(), Map::new());
+        assert_eq!(obeyed.full_state(), object(r#"{"setpoint":19.5}"#));
         // An older version and another run's mark change nothing.
         let old = object(r#"{"setpoint":5,"sim":{"run":6,"k":9},"firmware":"1.9"}"#);
         let old = obeyed.take(&twin, &old, 3, 7);

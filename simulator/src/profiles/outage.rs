@@ -20,6 +20,14 @@ impl Outages {
         first
     }
 
+    /// Cuts the outage off at `until_us`; one that would begin later never begins.
+    pub fn limit(&mut self, until_us: u64) {
+        self.ends_us = self.ends_us.min(until_us);
+        if self.begins_us >= until_us {
+            (self.begins_us, self.ends_us) = (u64::MAX, u64::MAX);
+        }
+    }
+
     /// Moves on to the outage after this one.
     pub fn next(&mut self, plan: &Connectivity, rng: &mut SeededRng) {
         let micros = |secs: f64| (secs.max(0.1) * 1e6) as u64;
@@ -32,6 +40,22 @@ impl Outages {
 mod tests {
     use super::*;
     use crate::payloads::Dist;
+
+    #[test]
+    fn no_outage_outlasts_the_limit() {
+        let plan = Connectivity {
+            online_secs: Dist::Fixed(1.0),
+            offline_secs: Dist::Fixed(4.0),
+            graceful: true,
+        };
+        let mut rng = SeededRng::new(1);
+        let mut outages = Outages::begin(&plan, &mut rng);
+        for expected in [(1_000_000, 5_000_000), (6_000_000, 8_000_000), (u64::MAX, u64::MAX)] {
+            outages.limit(8_000_000);
+            assert_eq!((outages.begins_us, outages.ends_us), expected);
+            outages.next(&plan, &mut rng);
+        }
+    }
 
     #[test]
     fn outages_follow_one_another_and_are_the_seeds() {

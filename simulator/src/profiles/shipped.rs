@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use super::Profile;
 
-const FILES: [(&str, &str); 11] = [
+const FILES: [(&str, &str); 13] = [
     ("bad-citizen", include_str!("../../profiles/bad-citizen.toml")),
     ("constant", include_str!("../../profiles/constant.toml")),
+    ("data-logger", include_str!("../../profiles/data-logger.toml")),
     ("elevator", include_str!("../../profiles/elevator.toml")),
     ("firmware-updater", include_str!("../../profiles/firmware-updater.toml")),
     ("gateway", include_str!("../../profiles/gateway.toml")),
     ("idle", include_str!("../../profiles/idle.toml")),
     ("no-ids", include_str!("../../profiles/no-ids.toml")),
+    ("sleeping-sensor", include_str!("../../profiles/sleeping-sensor.toml")),
     ("smart-meter", include_str!("../../profiles/smart-meter.toml")),
     ("thermostat", include_str!("../../profiles/thermostat.toml")),
     ("vehicle", include_str!("../../profiles/vehicle.toml")),

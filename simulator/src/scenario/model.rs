@@ -165,6 +165,8 @@ pub struct Run {
     pub metrics: Option<String>,
     /// How often `/metrics` of every node is read.
     pub scrape_interval: Span,
+    /// Scenario time from which devices with `[connectivity]` stay online. Default: they never do.
+    pub outages_until: Option<Span>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -199,6 +201,7 @@ impl Default for Run {
             source_addresses: Vec::new(),
             metrics: None,
             scrape_interval: Span::secs(5),
+            outages_until: None,
         }
     }
 }
