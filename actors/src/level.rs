@@ -31,6 +31,8 @@ impl Level {
     pub const DEAD_LETTERS: Self = Self(2);
     /// Devices have alarms, and remember what rules gather.
     pub const RULES: Self = Self(1);
+    /// Nodes report the readings that a rule could not evaluate.
+    pub const UNEVALUATED: Self = Self(2);
     /// Devices keep a list of their rejected messages.
     pub const REJECTIONS: Self = Self(2);
     /// Nodes vouch for the groups that they lead.

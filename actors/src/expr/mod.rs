@@ -7,6 +7,7 @@
 mod aggregate;
 mod clue;
 mod device;
+mod diagnosis;
 mod event;
 mod formula;
 mod functions;
@@ -29,6 +30,7 @@ mod tests;
 pub use aggregate::Aggregate;
 pub use clue::Clue;
 pub use device::{value_of, DeviceFacts};
+pub use diagnosis::{NullCause, NullKind};
 pub use formula::Gathered;
 pub use members::{Body, Members};
 pub use names::{Name, Root, Words};

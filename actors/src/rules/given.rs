@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::Deserialize;
 
 use super::action::{self, Action};
-use super::{Doubts, Severity};
+use super::{Doubts, Severity, SkipCounters};
 use crate::expr::{Expr, Gathered, Name, Root, Words};
 use crate::wire::duration;
 
@@ -140,6 +140,8 @@ pub struct Rule {
     /// It has failed in a way that no rule should, and nobody goes by it on this node.
     aside: AtomicBool,
     pub doubts: Doubts,
+    /// Readings that this node could not evaluate.
+    pub unevaluated: SkipCounters,
 }
 
 /// A duration in milliseconds.
@@ -345,6 +347,7 @@ impl Rule {
             after,
             aside: AtomicBool::new(false),
             doubts: Doubts::default(),
+            unevaluated: SkipCounters::default(),
         };
         Ok((given.mode != Mode::Off).then_some(rule))
     }

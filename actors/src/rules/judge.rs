@@ -10,6 +10,7 @@ use super::alarm::NOTE_BYTES_MAX;
 use super::given::{Window, RULES_PER_DEVICE_MAX};
 use super::group::is_group;
 use super::scene::{Of, Scene, Seen};
+use super::unevaluated::{self, SkipReason};
 use super::verdict::Verdict;
 use super::{Alarm, AlarmChanged, Change, Head, Memo, On, Owed, Pane, Rule, Rules, Step, Track, TrackMoved, Tracks};
 use crate::audit::cut;
@@ -118,9 +119,17 @@ impl<'a> Judge<'a> {
         self.track(rule)?.alarm.as_deref()
     }
 
+    /// Whether the device can keep state for the rule. If not, the reading is counted as unevaluated.
     fn has_room(&self, rule: &str) -> bool {
         let tracks = self.state.rules.as_deref();
-        tracks.is_none_or(|tracks| tracks.all.len() < RULES_PER_DEVICE_MAX || tracks.of(rule).is_some())
+        if tracks.is_none_or(|tracks| tracks.all.len() < RULES_PER_DEVICE_MAX || tracks.of(rule).is_some()) {
+            return true;
+        }
+        if let Some(rule) = self.rules.get(rule) {
+            let device = self.key.device.as_str();
+            rule.unevaluated.record(SkipReason::TooManyRules, device);
+        }
+        false
     }
 
     /// When it will have lasted for so long; `None`: it has.
@@ -151,7 +160,7 @@ impl<'a> Judge<'a> {
                 sums: &[],
                 tables: &rules.tables,
             };
-            let concerns = |condition: &Expr| condition.matches(&scene) == Ok(true);
+            let concerns = |condition: &Expr| unevaluated::selects(rule, condition, &scene);
             if !known.concerned[place] || !rule.seen.as_ref().is_none_or(concerns) {
                 continue;
             }
@@ -166,6 +175,7 @@ impl<'a> Judge<'a> {
                     .iter()
                     .map(|gathered| gathered.value(&scene).ok().flatten());
                 let values: Vec<Option<f64>> = values.collect();
+                unevaluated::record_ungathered(rule, &scene, &values);
                 self.gather(rule, seen, &values);
             }
         }

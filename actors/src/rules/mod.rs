@@ -18,6 +18,7 @@ mod scene;
 mod table;
 mod track;
 mod trial;
+mod unevaluated;
 mod verdict;
 
 pub use action::{Action, Notice, Way};
@@ -34,3 +35,4 @@ pub use scene::Memo;
 pub use table::Table;
 pub use track::{Dead, Head, Owed, Pane, Settled, Track, TrackMoved, Tracks, Untimely};
 pub use trial::{GroupTrial, Trial, Tried};
+pub use unevaluated::{SkipCount, SkipCounters, SkipReason};

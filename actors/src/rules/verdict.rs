@@ -30,6 +30,9 @@ pub fn said(rule: &Rule, scene: &Scene<'_>, is_empty: bool) -> (Option<bool>, bo
     let raise = ask(&rule.raise);
     if !is_empty {
         rule.doubts.note(raise.is_some());
+        if raise.is_none() {
+            super::unevaluated::record_undecided(rule, scene);
+        }
     }
     // Nothing that has not come clears an alarm.
     let clear = !is_empty

@@ -22,6 +22,7 @@ pub mod scrubbing;
 mod service;
 #[cfg(test)]
 mod tests;
+pub mod unevaluated;
 
 use std::future::Future;
 

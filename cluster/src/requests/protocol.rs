@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use actors::id::{ImageId, NodeId};
 use actors::ports::CallError;
+use actors::rules::SkipCount;
 use actors::wire::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,7 @@ use super::images::{HeldImages, ImagePiece, ReadImage};
 use super::jobs::{ListShares, LowestPlaces, Places, TallyForDriver, TallyJobs};
 use super::node::{Flush, LookBack, NodeReport, Report, Scrub, TellDoors, Used};
 use super::replicas::{Acked, AckedBy, DigestAt, MarkDigest, Memberships, SendState, TakeStep};
+use super::unevaluated::CountUnevaluated;
 use super::{Request, Service};
 use crate::admin::{AdminDone, Denied};
 use crate::api::{
@@ -112,6 +114,7 @@ requests! {
     CountDeadLetters,
     SetDeliveryError,
     ListDeliveryErrors,
+    CountUnevaluated,
 }
 
 one_of! {
@@ -155,6 +158,7 @@ one_of! {
         DeadLetters(DeadLetterPage),
         DeadLetterCounts(DeadLetterCounts),
         DeliveryErrors(DeliveryErrors),
+        Unevaluated(Vec<SkipCount>),
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod groups;
 mod keeper;
+mod skip_metrics;
 mod window_queue;
 
 use std::fmt::Debug;
@@ -24,10 +25,12 @@ pub async fn run(cluster: Cluster) {
         keeper::Keeper::new(cluster.clone()).run()
     });
     let judge = keep_up("whoever judges groups", || groups::run(cluster.clone()));
+    let export = keep_up("the exporter of rule metrics", || skip_metrics::run(cluster.clone()));
     tokio::select! {
         _ = stop.wait_for(|stopped| *stopped) => {}
         () = keep => {}
         () = judge => {}
+        () = export => {}
     }
 }
 

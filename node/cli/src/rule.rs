@@ -96,8 +96,12 @@ pub async fn run(command: RuleCommand, output: Output) -> Result<(), Failure> {
             }
         }
         RuleCommand::Show(one) => {
-            let answer = call(&one.target, Method::GET, &path(&one.name, ""), vec![], None).await?;
+            let mut answer = call(&one.target, Method::GET, &path(&one.name, ""), vec![], None).await?;
+            let watch = answer.body.get_mut("watch").filter(|_| output == Output::Table);
+            let watch = watch.and_then(Value::as_object_mut);
+            let unevaluated = watch.and_then(|watch| watch.remove("unevaluated"));
             show_device(output, &answer.body);
+            show_unevaluated(&unevaluated.unwrap_or_default());
         }
         RuleCommand::Test { file, from, to, target } => {
             let (name, rule) = match file.exists() || file.as_os_str() == "-" {
@@ -167,6 +171,15 @@ fn row(rule: &Value) -> Vec<String> {
     ]
 }
 
+fn show_unevaluated(counts: &Value) {
+    let row = |counted: &Value| Vec::from(["count", "reason", "device", "detail"].map(|name| shown(&counted[name])));
+    let rows: Vec<Vec<String>> = counts.as_array().into_iter().flatten().map(row).collect();
+    if !rows.is_empty() {
+        output::line("");
+        output::table(&["NOT EVALUATED", "REASON", "EXAMPLE", "DETAIL"], rows);
+    }
+}
+
 fn tried(answer: &Value) {
     let items = answer["items"].as_array().map_or(&[][..], Vec::as_slice);
     if !items.is_empty() {
@@ -201,6 +214,7 @@ fn tried(answer: &Value) {
     if !unseen.is_empty() {
         output::line(&format!("no message has {}: is it spelt so?", unseen.join(", ")));
     }
+    show_unevaluated(&answer["unevaluated"]);
     if answer["is_complete"] == false {
         output::line("there was more than could be looked at in a minute; give a shorter time with --from");
     }

@@ -68,6 +68,7 @@ mod tenants;
 mod tokens;
 mod trials;
 mod twin;
+mod unevaluated;
 mod unread;
 mod worker;
 

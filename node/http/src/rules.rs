@@ -19,6 +19,7 @@ use super::body::{Body, JSON};
 use super::context::Context;
 use super::membership::admin;
 use super::problem::{Kind, Problem};
+use super::unevaluated::{self, UnevaluatedView};
 
 /// As it was put, and who did it.
 #[derive(Debug, Serialize, ToSchema)]
@@ -48,6 +49,8 @@ pub struct RuleWatchView {
     pub worry: Option<String>,
     /// Nodes on which the rule has failed, so that nobody goes by it there.
     pub set_aside_on: Vec<u64>,
+    /// Readings that could not be evaluated, by reason, since the rule was edited or a node was restarted.
+    pub unevaluated: Vec<UnevaluatedView>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -93,6 +96,7 @@ async fn watch(context: &Context, rule: &str) -> RuleWatchView {
         all.set_aside_on.extend(watch.is_aside.then_some(node));
         undecided = undecided.zip(watch.undecided).map(|(all, more)| all + more);
     }
+    all.unevaluated = unevaluated::of_rule(context, rule, all.late_messages).await;
     all.worry = undecided.filter(|count| *count > 0).map(|count| {
         format!(
             "raise was neither true nor false of all {count} messages so far: a name may be misspelt, a table \

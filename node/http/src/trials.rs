@@ -21,6 +21,7 @@ use super::body::Body;
 use super::context::{params, Context};
 use super::problem::{Ask, Kind, Problem};
 use super::series::moment;
+use super::unevaluated::{self, UnevaluatedView};
 
 /// Devices, messages and alarms of one answer.
 const DEVICES_MAX: usize = 10_000;
@@ -59,6 +60,8 @@ pub struct TrialView {
     pub cost_us: f64,
     /// Values that no message had: perhaps a name is misspelt.
     pub never_seen: Vec<String>,
+    /// Readings that could not be evaluated, by reason.
+    pub unevaluated: Vec<UnevaluatedView>,
     /// `false`: there was more than could be looked at in time; what is told is of the first devices.
     pub is_complete: bool,
     /// At most 1,000, in the order of the devices or groups.
@@ -117,6 +120,7 @@ pub async fn post(context: Context, name: web::Path<String>, body: Body) -> Resu
             alarms: 0,
             cost_us: 0.0,
             never_seen: Vec::new(),
+            unevaluated: Vec::new(),
             is_complete: true,
             items: Vec::new(),
         },
@@ -271,6 +275,7 @@ impl Looking {
             let unseen = self.asked.into_iter().filter(|(_, has)| !has);
             self.view.never_seen = unseen.map(|(name, _)| name).collect();
         }
+        self.view.unevaluated = unevaluated::views(self.rule.unevaluated.counts());
         self.view
     }
 }

@@ -3,7 +3,7 @@
 use super::super::given::{Window, GROUP_HOPS};
 use super::super::scene::{Of, Scene, Seen};
 use super::super::verdict::Verdict;
-use super::super::{Head, Pane, Rule};
+use super::super::{Head, Pane, Rule, SkipReason};
 use super::Judge;
 use crate::sums::Sums;
 use crate::time::Timestamp;
@@ -64,6 +64,7 @@ impl Judge<'_> {
         head.untimely.early = head.untimely.early.saturating_add(is_early.into());
         if begin < from {
             head.untimely.late = head.untimely.late.saturating_add(1);
+            rule.unevaluated.record(SkipReason::Late, self.key.device.as_str());
             return self.move_to(rule, head, None);
         }
         let former = panes.iter().find(|pane| pane.begin == begin);

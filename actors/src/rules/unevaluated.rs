@@ -1,0 +1,189 @@
+//! Counts the readings that a rule could not evaluate, by reason.
+//!
+//! The counts are in the memory of the node that evaluated, and start at zero when the node starts or the rule is
+//! edited. No decision depends on them, and a reading that is evaluated does not touch them.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use super::scene::{Of, Scene};
+use super::Rule;
+use crate::audit::cut;
+use crate::expr::{Expr, NullCause, NullKind};
+
+/// After so many readings, the example of a reason is replaced only once in so many.
+const EXAMPLE_INTERVAL: u64 = 64;
+const DETAIL_BYTES_MAX: usize = 256;
+
+/// Exchanged between nodes from [`crate::level::Level::UNEVALUATED`] on: append only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SkipReason {
+    Late,
+    UnreadableTime,
+    WrongType,
+    MissingValue,
+    MissingTable,
+    MissingRow,
+    Arithmetic,
+    TooManyRules,
+}
+
+impl SkipReason {
+    pub const ALL: [Self; 8] = [
+        Self::Late,
+        Self::UnreadableTime,
+        Self::WrongType,
+        Self::MissingValue,
+        Self::MissingTable,
+        Self::MissingRow,
+        Self::Arithmetic,
+        Self::TooManyRules,
+    ];
+
+    /// In the API and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Late => "late",
+            Self::UnreadableTime => "unreadable_time",
+            Self::WrongType => "wrong_type",
+            Self::MissingValue => "missing_value",
+            Self::MissingTable => "missing_table",
+            Self::MissingRow => "missing_row",
+            Self::Arithmetic => "arithmetic",
+            Self::TooManyRules => "too_many_rules",
+        }
+    }
+
+    /// The detail of an example for which nothing more specific is known.
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Late => "the reading arrived after its time had been evaluated",
+            Self::UnreadableTime => "the time of the reading is missing or invalid",
+            Self::WrongType => "a value has the wrong type",
+            Self::MissingValue => "a value is missing",
+            Self::MissingTable => "a table does not exist",
+            Self::MissingRow => "a table has no value for the device",
+            Self::Arithmetic => "a division by zero or an overflow",
+            Self::TooManyRules => "the device has reached its limit of rules with a window, silence or an open alarm",
+        }
+    }
+}
+
+/// The readings of one reason, with a recent example.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SkipCount {
+    pub reason: SkipReason,
+    pub count: u64,
+    /// A device id, or the name of a group.
+    pub device: String,
+    pub detail: String,
+}
+
+#[derive(Debug, Default)]
+struct ReasonCounter {
+    count: AtomicU64,
+    /// The part of `count` that [`SkipCounters::take_increments`] has returned.
+    exported: AtomicU64,
+    /// Device and detail.
+    example: Mutex<(String, String)>,
+}
+
+/// The counters of one rule.
+#[derive(Debug, Default)]
+pub struct SkipCounters([ReasonCounter; SkipReason::ALL.len()]);
+
+impl SkipCounters {
+    /// Counts one reading of a device.
+    pub fn record(&self, reason: SkipReason, device: &str) {
+        self.record_with(reason, device, || reason.description().to_owned());
+    }
+
+    /// As [`Self::record`]; `detail` is called only if the reading becomes the example.
+    pub fn record_with(&self, reason: SkipReason, device: &str, detail: impl FnOnce() -> String) {
+        let counter = &self.0[reason as usize];
+        let before = counter.count.fetch_add(1, Relaxed);
+        if before < EXAMPLE_INTERVAL || before & (EXAMPLE_INTERVAL - 1) == 0 {
+            let example = (device.to_owned(), cut(detail(), DETAIL_BYTES_MAX));
+            *counter.example.lock().unwrap_or_else(PoisonError::into_inner) = example;
+        }
+    }
+
+    /// The reasons that have occurred, in the order of [`SkipReason::ALL`].
+    pub fn counts(&self) -> Vec<SkipCount> {
+        let counters = SkipReason::ALL.into_iter().zip(&self.0);
+        let counts = counters.map(|(reason, counter)| {
+            let (device, detail) = counter.example.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            SkipCount {
+                reason,
+                count: counter.count.load(Relaxed),
+                device,
+                detail,
+            }
+        });
+        counts.filter(|counted| counted.count > 0).collect()
+    }
+
+    /// Passes the growth of each count since the last call to `export`.
+    pub fn take_increments(&self, mut export: impl FnMut(SkipReason, u64)) {
+        for (reason, counter) in SkipReason::ALL.into_iter().zip(&self.0) {
+            let count = counter.count.load(Relaxed);
+            let increment = count.saturating_sub(counter.exported.fetch_max(count, Relaxed));
+            if increment > 0 {
+                export(reason, increment);
+            }
+        }
+    }
+}
+
+/// Counts a reading, or a window, of which `raise` is neither true nor false.
+#[cold]
+pub(super) fn record_undecided(rule: &Rule, scene: &Scene<'_>) {
+    if let Some(cause) = rule.raise.as_ref().and_then(|raise| raise.null_cause(scene)) {
+        record_cause(rule, cause, scene);
+    }
+}
+
+/// Whether the part of `where` that looks at the message selects it. A missing value is an ordinary way not to be
+/// selected; other failures are counted.
+pub(super) fn selects(rule: &Rule, condition: &Expr, scene: &Scene<'_>) -> bool {
+    let truth = condition.truth(scene).ok().flatten();
+    if truth.is_none() {
+        let cause = condition.null_cause(scene);
+        if let Some(cause) = cause.filter(|cause| cause.kind != NullKind::MissingValue) {
+            record_cause(rule, cause, scene);
+        }
+    }
+    truth == Some(true)
+}
+
+/// Counts a reading that could not add `values` to a window, once. Missing values count only if all are missing:
+/// devices may send the values of one rule in separate messages.
+pub(super) fn record_ungathered(rule: &Rule, scene: &Scene<'_>, values: &[Option<f64>]) {
+    let failed = rule.gathered.iter().zip(values).filter(|(_, value)| value.is_none());
+    let causes = failed.filter_map(|(gathered, _)| gathered.of.null_cause(scene));
+    let is_counted = |cause: &NullCause<'_>| cause.kind != NullKind::MissingValue || values.iter().all(Option::is_none);
+    if let Some(cause) = causes.max_by_key(|cause| cause.kind).filter(is_counted) {
+        record_cause(rule, cause, scene);
+    }
+}
+
+fn record_cause(rule: &Rule, cause: NullCause<'_>, scene: &Scene<'_>) {
+    let table = cause.name().and_then(|name| name.steps.first());
+    let reason = match cause.kind {
+        NullKind::MissingValue => SkipReason::MissingValue,
+        NullKind::Arithmetic => SkipReason::Arithmetic,
+        NullKind::WrongType => SkipReason::WrongType,
+        NullKind::TableLookup if table.is_some_and(|table| scene.tables.contains_key(table)) => SkipReason::MissingRow,
+        NullKind::TableLookup => SkipReason::MissingTable,
+    };
+    let device = match scene.of {
+        Of::Device(known) => known.view.id.as_str(),
+        Of::Group(_, group) => group,
+    };
+    rule.unevaluated.record_with(reason, device, || match (reason, table) {
+        (SkipReason::MissingTable, Some(table)) => format!("there is no table {table:?}"),
+        _ => cause.describe(scene),
+    });
+}

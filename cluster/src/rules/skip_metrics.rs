@@ -1,0 +1,40 @@
+//! Exports the counts of unevaluated readings as metrics, off the path of a message.
+
+use std::time::Duration;
+
+use actors::rules::Book;
+
+use crate::catalog::Tenants;
+use crate::Cluster;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+pub async fn run(cluster: Cluster) {
+    let mut previous = cluster.policy().get().rules;
+    loop {
+        crate::grid::sleep(INTERVAL).await;
+        let (book, tenants) = (cluster.policy().get().rules, cluster.tenants().borrow().clone());
+        // A rule that was just replaced may have counted since the last export.
+        if previous.version != book.version {
+            export(&previous, &tenants);
+        }
+        export(&book, &tenants);
+        previous = book;
+    }
+}
+
+fn export(book: &Book, tenants: &Tenants) {
+    for (tenant, rules) in book.tenants() {
+        let Some(tenant) = tenants.get(tenant) else { continue };
+        for rule in &rules.all {
+            rule.unevaluated.take_increments(|reason, increment| {
+                let labels = [
+                    ("tenant", tenant.name.clone()),
+                    ("rule", rule.name.clone()),
+                    ("reason", reason.name().to_owned()),
+                ];
+                metrics::counter!("holdfast_rule_unevaluated_total", &labels).increment(increment);
+            });
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The readings that a rule could not evaluate, added up over the nodes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actors::level::Level;
+use actors::rules::{SkipCount, SkipReason};
+use cluster::requests::unevaluated::CountUnevaluated;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::context::Context;
+
+/// A node that does not answer in this time is left out.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Readings that a rule could not evaluate for one reason.
+#[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct UnevaluatedView {
+    /// `late`, `unreadable_time`, `wrong_type`, `missing_value`, `missing_table`, `missing_row`, `arithmetic` or
+    /// `too_many_rules`.
+    pub reason: String,
+    pub count: u64,
+    /// The device, or the group, of a recent example; empty if none is known.
+    pub device: String,
+    /// What was wrong with that example.
+    pub detail: String,
+}
+
+/// Adds up counts of the same reason.
+pub fn views(counts: impl IntoIterator<Item = SkipCount>) -> Vec<UnevaluatedView> {
+    let mut by_reason: BTreeMap<SkipReason, UnevaluatedView> = BTreeMap::new();
+    for counted in counts {
+        let view = by_reason.entry(counted.reason).or_insert(UnevaluatedView {
+            reason: counted.reason.name().to_owned(),
+            count: 0,
+            device: counted.device,
+            detail: counted.detail,
+        });
+        view.count += counted.count;
+    }
+    by_reason.into_values().collect()
+}
+
+/// Asks every node, since one that leads no shard now may have led some before. `stored_late` is the number of late
+/// readings in the devices' state, which survives restarts.
+pub async fn of_rule(context: &Context, rule: &str, stored_late: u64) -> Vec<UnevaluatedView> {
+    let backend = &context.app.backend;
+    let nodes: Vec<_> = match backend.level() >= Level::UNEVALUATED {
+        true => backend.catalog().nodes.keys().copied().collect(),
+        false => vec![backend.node()],
+    };
+    let timeout = NODE_TIMEOUT.min(context.left());
+    let requests = nodes.into_iter().map(|node| {
+        let (tenant, rule) = (context.tenant, rule.to_owned());
+        backend.ask(node, CountUnevaluated { tenant, rule }.into(), timeout)
+    });
+    let answers = futures::future::join_all(requests).await.into_iter().flatten();
+    let answers = answers.filter_map(|answer| Vec::<SkipCount>::try_from(answer).ok());
+    views(with_stored_late(answers.flatten().collect(), stored_late))
+}
+
+fn with_stored_late(mut counts: Vec<SkipCount>, stored_late: u64) -> Vec<SkipCount> {
+    let late = counts.iter().filter(|counted| counted.reason == SkipReason::Late);
+    let count = stored_late.saturating_sub(late.map(|counted| counted.count).sum());
+    if count > 0 {
+        counts.push(SkipCount {
+            reason: SkipReason::Late,
+            count,
+            device: String::new(),
+            detail: SkipReason::Late.description().to_owned(),
+        });
+    }
+    counts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_of_nodes_are_added_and_late_readings_count_once() {
+        let counted = |reason, count| SkipCount {
+            reason,
+            count,
+            device: "pump".to_owned(),
+            detail: String::new(),
+        };
+        let (late, wrong) = (SkipReason::Late, SkipReason::WrongType);
+        let counts = vec![counted(wrong, 2), counted(late, 4), counted(wrong, 3)];
+        for (stored_late, expected) in [(0, 4), (4, 4), (9, 9)] {
+            let views = views(with_stored_late(counts.clone(), stored_late));
+            let found: Vec<_> = views.iter().map(|view| (view.reason.as_str(), view.count)).collect();
+            assert_eq!(found, [("late", expected), ("wrong_type", 5)]);
+        }
+    }
+}
