@@ -17,4 +17,5 @@ pub mod rules;
 pub mod shell;
 pub mod sums;
 pub mod time;
+pub mod time_zone;
 pub mod wire;

@@ -97,6 +97,7 @@ fn run_logged(config: NodeConfig, log: logs::LogHandle, events: Events) -> Resul
     let control = Control::new(&config, log);
     actix_rt::System::new().block_on(async {
         reload::follow(control.clone());
+        super::time_zones::follow();
         serve(config, metrics, &control, events).await
     })
 }

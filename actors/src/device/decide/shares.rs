@@ -3,8 +3,6 @@
 
 use std::convert::Infallible;
 
-use chrono_tz::Tz;
-
 use super::DecisionContext;
 use crate::device::document::{parse_object, Json, Object};
 use crate::device::jobs::{
@@ -18,6 +16,7 @@ use crate::device::{
 use crate::expr::Expr;
 use crate::rules::{Settled, RECONNECT_GRACE_MS};
 use crate::time::Timestamp;
+use crate::time_zone::TimeZone;
 
 /// Before something is tried again that the device had no time or room for.
 const BUSY_MS: u64 = 60_000;
@@ -344,7 +343,7 @@ impl<'a> Scratch<'a> {
             .then_some("another job installs firmware")
     }
 
-    fn zone(&self, window: &Window) -> (Tz, &'static str) {
+    fn zone(&self, window: &Window) -> (TimeZone, &'static str) {
         match &window.zone {
             Zone::Named(zone) => (*zone, ""),
             Zone::InTwin(section, path) => {
@@ -352,7 +351,7 @@ impl<'a> Scratch<'a> {
                 let named = at(&document, path).and_then(text).and_then(|name| name.parse().ok());
                 match named {
                     Some(zone) => (zone, ""),
-                    None => (Tz::UTC, ", because its twin names no time zone"),
+                    None => (TimeZone::UTC, ", because its twin names no time zone"),
                 }
             }
         }

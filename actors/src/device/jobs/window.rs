@@ -2,12 +2,13 @@
 
 use std::str::FromStr;
 
-use chrono::{DateTime, TimeDelta};
-use chrono_tz::Tz;
 use croner::Cron;
 
 use crate::device::Section;
 use crate::time::Timestamp;
+use crate::time_zone::TimeZone;
+
+const NEVER: Timestamp = Timestamp(u64::MAX / 4);
 
 /// Opens whenever the pattern says, for a while.
 #[derive(Clone, Debug)]
@@ -20,7 +21,7 @@ pub struct Window {
 /// Whose clock counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Zone {
-    Named(Tz),
+    Named(TimeZone),
     /// The name of the zone stands here in the device's twin. Where it stands for none, UTC counts.
     InTwin(Section, Vec<String>),
 }
@@ -39,9 +40,14 @@ impl Zone {
             Some(section) if !path.is_empty() && path.iter().all(|step| !step.is_empty()) => {
                 Ok(Self::InTwin(section, path))
             }
-            _ => text.parse().map(Self::Named).map_err(|_| {
-                format!("{text:?} is no time zone; write one as Europe/Berlin, or where devices have theirs, as tags.timezone")
-            }),
+            // Older nodes read the same text, and only in the database's own spelling.
+            _ => match text.parse::<TimeZone>() {
+                Ok(zone) if zone.name() == text => Ok(Self::Named(zone)),
+                Ok(zone) => Err(format!("the time zone {text:?} is spelled {zone}")),
+                Err(()) => Err(format!(
+                    "{text:?} is no time zone; write one as Europe/Berlin, or where devices have theirs, as tags.timezone"
+                )),
+            },
         }
     }
 }
@@ -60,28 +66,44 @@ impl Window {
         })
     }
 
+    /// For new windows only: those that are stored must stay readable.
+    ///
+    /// # Errors
+    /// The pattern names a day that does not exist, such as 30 February.
+    pub fn check_opens(&self, now: Timestamp) -> Result<(), String> {
+        match self.opens_at(TimeZone::UTC, now) {
+            Some(NEVER) => Err(format!(
+                "the cron pattern \"{}\" never matches; its fields are minute, hour, day, month and weekday",
+                self.opens
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether it is open, by its own zone; one that stands in a twin is taken for UTC.
     pub fn is_open(&self, now: Timestamp) -> bool {
         let zone = match &self.zone {
             Zone::Named(zone) => *zone,
-            Zone::InTwin(..) => Tz::UTC,
+            Zone::InTwin(..) => TimeZone::UTC,
         };
         self.opens_at(zone, now).is_none()
     }
 
     /// `None`: it is open. Otherwise when it opens next; far away where it never does.
-    pub(in crate::device) fn opens_at(&self, zone: Tz, now: Timestamp) -> Option<Timestamp> {
-        const NEVER: Timestamp = Timestamp(u64::MAX / 4);
-        let here = i64::try_from(now.0).ok().and_then(DateTime::from_timestamp_millis);
-        let Some(here) = here.map(|utc| utc.with_timezone(&zone)) else {
+    pub(in crate::device) fn opens_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
+        let here = i64::try_from(now.0).ok();
+        let here = here.and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
+        let Some(here) = here.map(|utc| utc.to_zoned(zone.rules())) else {
             return Some(NEVER);
         };
         let last = self.opens.find_previous_occurrence(&here, true);
-        if last.is_ok_and(|last| here - last < TimeDelta::seconds(i64::from(self.lasts_secs))) {
+        if last.is_ok_and(|last| here.duration_since(&last).as_secs() < i64::from(self.lasts_secs)) {
             return None;
         }
         let next = self.opens.find_next_occurrence(&here, false);
-        let next = next.ok().and_then(|next| u64::try_from(next.timestamp_millis()).ok());
+        let next = next
+            .ok()
+            .and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok());
         Some(next.map_or(NEVER, Timestamp))
     }
 }
@@ -92,25 +114,40 @@ mod tests {
     use super::*;
 
     fn at(text: &str) -> Timestamp {
-        let at = DateTime::parse_from_rfc3339(text).unwrap();
-        Timestamp(u64::try_from(at.timestamp_millis()).unwrap())
+        let at = text.parse::<jiff::Timestamp>().unwrap();
+        Timestamp(u64::try_from(at.as_millisecond()).unwrap())
+    }
+
+    fn named(name: &str) -> TimeZone {
+        name.parse().unwrap()
+    }
+
+    #[test]
+    fn a_window_that_never_opens_is_refused() {
+        let check = |cron| Window::read(cron, 60, Zone::Named(TimeZone::UTC))?.check_opens(at("2026-12-24T02:00:00Z"));
+        assert!(check("0 1 30 2 *").unwrap_err().contains("never matches"));
+        assert_eq!(check("0 1 29 2 *"), Ok(()));
     }
 
     #[test]
     fn a_window_opens_by_the_clock_on_the_devices_wall() {
-        let window = Window::read("0 1 * * *", 4 * 3600, Zone::Named(Tz::UTC)).unwrap();
+        let window = Window::read("0 1 * * *", 4 * 3600, Zone::Named(TimeZone::UTC)).unwrap();
         for (now, zone, opens) in [
-            ("2026-12-24T02:00:00Z", Tz::UTC, None),
-            ("2026-12-24T05:00:00Z", Tz::UTC, Some("2026-12-25T01:00:00Z")),
-            ("2026-12-24T00:30:00Z", Tz::Europe__Berlin, None),
+            ("2026-12-24T02:00:00Z", TimeZone::UTC, None),
+            ("2026-12-24T05:00:00Z", TimeZone::UTC, Some("2026-12-25T01:00:00Z")),
+            ("2026-12-24T00:30:00Z", named("Europe/Berlin"), None),
             (
                 "2026-12-24T00:30:00Z",
-                Tz::America__New_York,
+                named("America/New_York"),
                 Some("2026-12-24T06:00:00Z"),
             ),
             // On that night, Berlin's clocks go from 2 to 3.
-            ("2026-03-29T03:30:00Z", Tz::Europe__Berlin, None),
-            ("2026-03-29T04:30:00Z", Tz::Europe__Berlin, Some("2026-03-29T23:00:00Z")),
+            ("2026-03-29T03:30:00Z", named("Europe/Berlin"), None),
+            (
+                "2026-03-29T04:30:00Z",
+                named("Europe/Berlin"),
+                Some("2026-03-29T23:00:00Z"),
+            ),
         ] {
             assert_eq!(window.opens_at(zone, at(now)), opens.map(at), "{now} {zone}");
         }
@@ -118,14 +155,14 @@ mod tests {
 
     #[test]
     fn zones_are_names_or_places_in_the_twin() {
-        assert_eq!(Zone::read("Europe/Berlin"), Ok(Zone::Named(Tz::Europe__Berlin)));
+        assert_eq!(Zone::read("Europe/Berlin"), Ok(Zone::Named(named("Europe/Berlin"))));
         assert_eq!(
             Zone::read("tags.place.zone"),
             Ok(Zone::InTwin(Section::Tags, vec!["place".into(), "zone".into()]))
         );
-        for bad in ["Berlin", "tags", "tags.", "", "CEST+1"] {
+        for bad in ["Berlin", "tags", "tags.", "", "CEST+1", "europe/berlin"] {
             assert!(Zone::read(bad).unwrap_err().contains("Europe/Berlin"), "{bad}");
         }
-        assert!(Window::read("0 25 * * *", 1, Zone::Named(Tz::UTC)).is_err());
+        assert!(Window::read("0 25 * * *", 1, Zone::Named(TimeZone::UTC)).is_err());
     }
 }
