@@ -33,6 +33,8 @@ impl Level {
     pub const RULES: Self = Self(1);
     /// Nodes report the readings that a rule could not evaluate.
     pub const UNEVALUATED: Self = Self(2);
+    /// The catalog stores tables of more than 1 MiB.
+    pub const LARGE_TABLES: Self = Self(2);
     /// Devices keep a list of their rejected messages.
     pub const REJECTIONS: Self = Self(2);
     /// Nodes vouch for the groups that they lead.

@@ -58,6 +58,7 @@ mod operator_backup;
 mod operator_first_token;
 mod operator_invite;
 mod operator_jobs;
+mod operator_limits;
 mod operator_quotas;
 mod operator_restore;
 mod operator_resume;

@@ -6,18 +6,52 @@ use serde_json::{Map, Value as Json};
 
 use crate::expr::{Name, Value, Words};
 
-/// Rows of one table.
-const ROWS_MAX: usize = 50_000;
+/// Column numbers with their values. A map for each row would need several times the memory.
+type Cells = Box<[(usize, Json)]>;
 
 /// One column names what rows are looked up by, as `tags.model`; without one, the table is a single row for all.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Table {
     pub(super) key: Option<Name>,
     /// By the value of the key as JSON writes it.
-    rows: BTreeMap<String, Map<String, Json>>,
+    rows: BTreeMap<String, Cells>,
+    columns: BTreeMap<String, usize>,
+    /// The text keys that a device's number or boolean also finds, such as "2.50" for 2.5.
+    aliases: BTreeMap<String, String>,
 }
 
 impl Table {
+    pub const ROWS_MAX: usize = 50_000;
+    /// As JSON without white space.
+    pub const BYTES_MAX: usize = 4 << 20;
+
+    /// # Errors
+    /// Names the limit.
+    pub fn check_rows(count: usize) -> Result<(), String> {
+        match count > Self::ROWS_MAX {
+            true => Err(format!("the table has more than the limit of {} rows", Self::ROWS_MAX)),
+            false => Ok(()),
+        }
+    }
+
+    /// # Errors
+    /// Names the limit.
+    pub fn check_bytes(count: usize) -> Result<(), String> {
+        match count > Self::BYTES_MAX {
+            true => Err(format!(
+                "the table has more than the limit of {} MiB as JSON (and {} rows); remove columns or split it",
+                Self::BYTES_MAX >> 20,
+                Self::ROWS_MAX
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether rows are looked up by a column of this name.
+    pub fn is_key(column: &str) -> bool {
+        key(column).is_some()
+    }
+
     /// # Errors
     /// Says what is wrong with the text: a JSON array of objects, or one object.
     pub fn read(text: &str) -> Result<Self, String> {
@@ -27,8 +61,9 @@ impl Table {
             Ok(_) => return Err("a table is a list of rows, each with its columns by name".to_owned()),
             Err(error) => return Err(error.to_string()),
         };
-        if rows.is_empty() || rows.len() > ROWS_MAX {
-            return Err(format!("it has {} rows; 1 to {ROWS_MAX} are allowed", rows.len()));
+        Self::check_rows(rows.len())?;
+        if rows.is_empty() {
+            return Err("the table has 0 rows; it needs at least one".to_owned());
         }
         let names = rows[0].as_object().into_iter().flat_map(Map::keys);
         let keys: Vec<(String, Name)> = names.filter_map(|name| Some((name.clone(), key(name)?))).collect();
@@ -46,7 +81,7 @@ impl Table {
                     .to_owned(),
             );
         }
-        let mut by_key = BTreeMap::new();
+        let (mut by_key, mut columns, mut aliases) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for (number, row) in (1..).zip(rows) {
             let Json::Object(mut row) = row else {
                 return Err(format!("row {number} is no object"));
@@ -55,16 +90,28 @@ impl Table {
                 None => String::new(),
                 Some((name, _)) => match row.remove(name) {
                     None | Some(Json::Null) => return Err(format!("row {number} has nothing in {name}")),
-                    Some(value) => Value::of_json(Some(&value)).to_json(),
+                    Some(value) => {
+                        let label = Value::of_json(Some(&value)).to_json();
+                        if let Some(alias) = value.as_str().and_then(alias) {
+                            aliases.entry(alias).or_insert_with(|| label.clone());
+                        }
+                        label
+                    }
                 },
             };
-            if by_key.insert(label.clone(), row).is_some() {
+            let cells = row.into_iter().map(|(name, value)| {
+                let next = columns.len();
+                (*columns.entry(name).or_insert(next), value)
+            });
+            if by_key.insert(label.clone(), cells.collect::<Cells>()).is_some() {
                 return Err(format!("row {number} is for {label}, as another one before it is"));
             }
         }
         Ok(Self {
             key: key.map(|(_, name)| name),
             rows: by_key,
+            columns,
+            aliases,
         })
     }
 
@@ -77,8 +124,25 @@ impl Table {
             None => self.rows.get(&format!("\"{label}\"")),
         };
         let row = self.rows.get(&label).or_else(other);
-        Value::of_json(row.and_then(|row| row.get(column)))
+        let row = row.or_else(|| self.rows.get(self.aliases.get(&label)?));
+        let column = self.columns.get(column);
+        let cell = row.and_then(|row| row.iter().find(|(number, _)| Some(number) == column));
+        Value::of_json(cell.map(|(_, value)| value))
     }
+}
+
+/// The number or boolean that a text key spells in another way than JSON does.
+fn alias(key: &str) -> Option<String> {
+    // 1,200 may be 1200.
+    let is_decimal_comma = key.split_once(',').is_some_and(|(_, fraction)| fraction.len() != 3);
+    let spelled = if is_decimal_comma {
+        key.replace(',', ".")
+    } else {
+        key.to_ascii_lowercase()
+    };
+    let value: Json = serde_json::from_str(&spelled).ok()?;
+    let alias = (value.is_number() || value.is_boolean()).then(|| Value::of_json(Some(&value)).to_json());
+    alias.filter(|alias| alias != key)
 }
 
 fn key(column: &str) -> Option<Name> {
@@ -102,6 +166,30 @@ mod tests {
         assert_eq!(table.value(Some(&Value::of_text(Some("1001"))), "max").to_json(), "7");
         let table = Table::read(r#"{"max":7}"#).unwrap();
         assert_eq!(table.value(None, "max").to_json(), "7");
+    }
+
+    #[test]
+    fn a_text_key_is_found_by_its_exact_text_and_by_the_number_that_it_spells() {
+        let keys = ["1.10", "1.1", "2.50", "3,5", "7", "TRUE"];
+        let rows = keys.map(|key| serde_json::json!({ "tags.key": key, "row": key }));
+        let table = Table::read(&Json::from(rows.to_vec()).to_string()).unwrap();
+        for (device, expected) in [
+            (r#""1.10""#, Some("1.10")),
+            (r#""1.1""#, Some("1.1")),
+            (r#""2.5""#, None),
+            ("1.1", Some("1.1")),
+            ("2.5", Some("2.50")),
+            ("3.5", Some("3,5")),
+            ("7", Some("7")),
+            ("true", Some("TRUE")),
+        ] {
+            let key: Json = serde_json::from_str(device).unwrap();
+            assert_eq!(
+                table.value(Some(&Value::of_json(Some(&key))), "row").text(),
+                expected,
+                "{device}"
+            );
+        }
     }
 
     #[test]

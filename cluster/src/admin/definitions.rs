@@ -8,6 +8,9 @@ use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
 use crate::catalog::definitions::DefinitionRefusal;
 use crate::catalog::{CatalogCommand, Definition, DefinitionChange};
 
+/// Nodes of level 1 skip a longer text when they apply it.
+const LEVEL_1_BYTES_MAX: usize = 1 << 20;
+
 /// What came of a [`DefinitionChange`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefinitionChanged {
@@ -23,6 +26,11 @@ impl AdminRequest for Box<DefinitionChange> {
     async fn decide(mut self, admin: &Admin) -> Result<Box<DefinitionChanged>, AdminError> {
         if *admin.level.borrow() < Level::FEEDS {
             let why = "not every node speaks it yet; end the upgrade with `holdfast cluster upgrade --finish`";
+            return Err(denied(DeniedKind::Conflict, why));
+        }
+        let is_large = matches!(&*self, DefinitionChange::Put { text, .. } if text.len() > LEVEL_1_BYTES_MAX);
+        if is_large && *admin.level.borrow() < Level::LARGE_TABLES {
+            let why = "it has more than 1 MiB, which older nodes refuse; run `holdfast cluster upgrade --finish` first";
             return Err(denied(DeniedKind::Conflict, why));
         }
         if let DefinitionChange::Put {

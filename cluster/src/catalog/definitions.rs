@@ -52,7 +52,7 @@ impl DefinitionKind {
     pub fn bytes_max(self) -> usize {
         match self {
             Self::Route | Self::Rule => 16 << 10,
-            Self::Table => 1 << 20,
+            Self::Table => actors::rules::Table::BYTES_MAX,
             Self::Restore => 1 << 10,
         }
     }

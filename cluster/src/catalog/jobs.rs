@@ -24,6 +24,8 @@ pub const KEPT_MAX: usize = 1_000;
 pub const CONFIGURATIONS_MAX: usize = 100;
 /// Devices that a job can name one by one.
 pub const LISTED_MAX: usize = 100_000;
+/// Bytes of their ids. The list is one log entry, which must fit into a peer frame.
+pub const LISTED_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {

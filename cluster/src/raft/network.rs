@@ -127,7 +127,8 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         let ttl = if rpc.entries.is_empty() {
             option.hard_ttl()
         } else {
-            option.hard_ttl().max(APPEND_DEADLINE)
+            // A large entry, such as a table, must also pass a slow link.
+            option.hard_ttl().max(APPEND_DEADLINE) + APPEND_DEADLINE_PER_MIB * (body.len() >> 20) as u32
         };
         let answer = self.send(class, rpc::KIND_APPEND, body, ttl).await?;
         codec::decode(&answer).map_err(|e| RPCError::Network(NetworkError::new(&e)))
@@ -217,3 +218,4 @@ async fn send(
 
 /// How long a follower may take to fsync an append before the leader sends it again.
 const APPEND_DEADLINE: Duration = Duration::from_secs(2);
+const APPEND_DEADLINE_PER_MIB: Duration = Duration::from_secs(10);

@@ -83,11 +83,25 @@ pub struct Queue {
     target: super::device::Target,
 }
 
+/// Refuses a file that no node accepts before it is in memory.
+fn read_payload(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    const BYTES_MAX: u64 = 2 << 20;
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    match bytes.len() as u64 > BYTES_MAX {
+        true => Err(std::io::Error::other(
+            "it has more than 2 MiB, the largest limits.http_body_bytes_max",
+        )),
+        false => Ok(bytes),
+    }
+}
+
 /// # Errors
 /// What went wrong, with its exit code.
 pub async fn send(send: Send, output: Output) -> Result<(), Failure> {
     let bytes = match (&send.file, send.payload) {
-        (Some(file), _) => std::fs::read(file).map_err(|error| {
+        (Some(file), _) => read_payload(file).map_err(|error| {
             Failure::new(Exit::BadInput, format!("{} cannot be read", file.display())).because(error)
         })?,
         (None, text) => text.unwrap_or_default().into_bytes(),

@@ -32,13 +32,42 @@ impl FromRequest for Body {
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
         let request = request.clone();
         let payload = payload.take();
-        Box::pin(async move { read(&request, payload).await })
+        Box::pin(async move { read(&request, payload, BodyLimit::configured(app(&request))).await })
     }
 }
 
-async fn read(request: &HttpRequest, mut payload: Payload) -> Result<Body, Problem> {
-    let app = request.app_data::<web::Data<App>>().expect("the server registers it");
-    let max = app.live.body_bytes_max();
+#[derive(Clone, Copy)]
+pub struct BodyLimit {
+    pub bytes: usize,
+    /// The setting or the documented limit behind it.
+    pub origin: &'static str,
+}
+
+impl BodyLimit {
+    pub fn configured(app: &App) -> Self {
+        Self {
+            bytes: app.live.body_bytes_max(),
+            origin: "limits.http_body_bytes_max",
+        }
+    }
+
+    pub fn exceeded(self) -> Problem {
+        let Self { bytes, origin } = self;
+        let detail = format!("the body is larger than {bytes} bytes ({origin}); nothing was done");
+        Problem::new(Kind::TooLarge, detail).with("max_bytes", bytes as u64)
+    }
+}
+
+fn app(request: &HttpRequest) -> &App {
+    request.app_data::<web::Data<App>>().expect("the server registers it")
+}
+
+pub fn announced_length(request: &HttpRequest) -> Option<u64> {
+    request.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+pub async fn read(request: &HttpRequest, mut payload: Payload, limit: BodyLimit) -> Result<Body, Problem> {
+    let (app, max) = (app(request), limit.bytes);
     let header = |name| request.headers().get(name).map(|v| v.to_str().map(str::to_owned));
     let content_type = header(&CONTENT_TYPE)
         .transpose()
@@ -49,16 +78,15 @@ async fn read(request: &HttpRequest, mut payload: Payload) -> Result<Body, Probl
             "compressed bodies are not supported; send the body without Content-Encoding",
         ));
     }
-    let announced = header(&CONTENT_LENGTH).and_then(|v| v.ok()?.parse::<u64>().ok());
-    if announced.is_some_and(|n| n > max as u64) {
-        return Err(too_large(max));
+    if announced_length(request).is_some_and(|n| n > max as u64) {
+        return Err(limit.exceeded());
     }
     let collect = async {
         let mut bytes = BytesMut::new();
         while let Some(chunk) = payload.next().await {
             let chunk = chunk.map_err(|e| Problem::new(Kind::BadRequest, format!("the body broke off: {e}")))?;
             if bytes.len() + chunk.len() > max {
-                return Err(too_large(max));
+                return Err(limit.exceeded());
             }
             bytes.extend_from_slice(&chunk);
         }
@@ -76,14 +104,6 @@ async fn read(request: &HttpRequest, mut payload: Payload) -> Result<Body, Probl
             )
         })??;
     Ok(Body { bytes, content_type })
-}
-
-fn too_large(max: usize) -> Problem {
-    Problem::new(
-        Kind::TooLarge,
-        format!("the body is larger than {max} bytes; nothing was done"),
-    )
-    .with("max_bytes", max as u64)
 }
 
 impl Body {

@@ -35,6 +35,7 @@ mod head;
 mod history;
 mod ingest;
 mod jobs;
+mod large_body;
 mod leases;
 mod live;
 mod membership;

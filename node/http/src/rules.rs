@@ -192,10 +192,15 @@ pub async fn get_table(context: Context, name: web::Path<String>) -> Result<Http
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = Value,
     responses((status = 200, description = "Rules look values up in it from now on", body = TableView),
         (status = 409, description = "There are as many tables as there may be")))]
-pub async fn put_table(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let rows: Value = body.json(&[JSON])?;
-    let text = rows.to_string();
-    Table::read(&text).map_err(|reason| Problem::new(Kind::InvalidBody, reason))?;
+pub async fn put_table(
+    context: Context,
+    name: web::Path<String>,
+    payload: web::Payload,
+) -> Result<HttpResponse, Problem> {
+    let body = super::large_body::table(&context, payload).await?;
+    let text = body.json::<Value>(&[JSON])?.to_string();
+    let table = Table::check_bytes(text.len()).and_then(|()| Table::read(&text).map(drop));
+    table.map_err(|reason| Problem::new(Kind::InvalidBody, reason))?;
     let name = name.into_inner();
     check_name(&name)?;
     let definition = define(&context, (DefinitionKind::Table, name.clone()), text).await?;
@@ -246,6 +251,8 @@ fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
             }),
             Action::Notice(notice) => {
                 check_words(notice)?;
+                let opens = notice.quiet.as_ref().map_or(Ok(()), |quiet| quiet.check_opens(now()));
+                opens.map_err(|reason| Problem::new(Kind::InvalidBody, format!("then: quiet: {reason}")))?;
                 match notice.way.destination() {
                     None => Some(match &notice.way {
                         Way::Job(text) => check_job(context, name, text)?,

@@ -7,7 +7,7 @@ use actors::id::{DeviceId, ImageId, TenantId};
 use actors::time::Timestamp;
 use actors::wire::topic::is_method_name;
 use cluster::admin::CreateJob;
-use cluster::catalog::jobs::LISTED_MAX;
+use cluster::catalog::jobs::{LISTED_BYTES_MAX, LISTED_MAX};
 use cluster::catalog::plan::{Next, Plan, Stop, Target, Wave, WindowPlan, SEEN, WHOLE};
 use serde::Deserialize;
 use serde_json::{json, Map, Value};
@@ -145,7 +145,7 @@ impl JobGiven {
                 waves: waves(self.waves)?,
                 next: next(self.next.as_ref())?,
                 stop: self.stop.as_ref().map(stop).transpose()?,
-                window: self.window.as_ref().map(window).transpose()?,
+                window: self.window.as_ref().map(|given| window(given, now)).transpose()?,
                 start,
             },
             told,
@@ -168,6 +168,12 @@ fn target(condition_given: &Option<Value>, devices: Option<Vec<String>>) -> Resu
             if given.is_empty() || given.len() > LISTED_MAX {
                 let detail = format!("devices names {} of them; 1 to {LISTED_MAX} are allowed", given.len());
                 return Err(invalid(detail));
+            }
+            if given.iter().map(String::len).sum::<usize>() > LISTED_BYTES_MAX {
+                let mib = LISTED_BYTES_MAX >> 20;
+                return Err(invalid(format!(
+                    "the ids in devices have more than {mib} MiB together; split the list, or select with `where`"
+                )));
             }
             let read = given.iter().map(|id| {
                 let id = DeviceId::parse(id.trim());
@@ -231,13 +237,13 @@ fn stop(given: &StopGiven) -> Result<Stop, Mistake> {
     })
 }
 
-fn window(given: &WindowGiven) -> Result<WindowPlan, Mistake> {
+fn window(given: &WindowGiven, now: Timestamp) -> Result<WindowPlan, Mistake> {
     let window = WindowPlan {
         cron: given.cron.trim().to_owned(),
         for_secs: amounts::secs("window.for", &given.lasts, 60..=7 * DAY).map_err(invalid)?,
         zone: given.zone.as_deref().unwrap_or("UTC").trim().to_owned(),
     };
-    window.read().map_err(invalid)?;
+    window.read().and_then(|read| read.check_opens(now)).map_err(invalid)?;
     Ok(window)
 }
 

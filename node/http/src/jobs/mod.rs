@@ -58,7 +58,8 @@ pub struct CreateParams {
     responses((status = 201, description = "It has begun", body = JobView),
         (status = 200, description = "With `dry_run`: whom it would address", body = Rehearsal),
         (status = 409, description = "64 jobs of the tenant run already, or a node is of an older version")))]
-pub async fn create(context: Context, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn create(context: Context, payload: web::Payload) -> Result<HttpResponse, Problem> {
+    let body = super::large_body::job(&context, payload).await?;
     let params: CreateParams = params(&context.request)?;
     let given: JobGiven = body.object(&[JSON])?;
     let link = |id, until| match artifacts::link(&context, id, until) {

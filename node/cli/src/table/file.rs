@@ -1,0 +1,199 @@
+//! Reads a reference table from CSV or JSON, within the limits of a table and without guessing at numbers.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use actors::rules::Table as ReferenceTable;
+use serde::de::IgnoredAny;
+use serde_json::{Map, Value};
+use simulator::table::{BadTable, Row, Table};
+
+use super::number::{self, Notation};
+use crate::csv::unguarded;
+
+/// Leaves room for indentation and UTF-16.
+const JSON_BYTES_MAX: usize = 4 * ReferenceTable::BYTES_MAX;
+
+/// A file that begins as JSON does is JSON.
+pub fn read(path: &Path) -> Result<Value, BadTable> {
+    let mut head = Vec::new();
+    File::open(path)?.take(4096).read_to_end(&mut head)?;
+    let rows = match head.iter().find(|byte| byte.is_ascii_graphic()) {
+        Some(b'{' | b'[') => json(path)?,
+        _ => csv(path)?,
+    };
+    ReferenceTable::check_bytes(rows.to_string().len()).map_err(BadTable::new)?;
+    Ok(rows)
+}
+
+fn json(path: &Path) -> Result<Value, BadTable> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(JSON_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() > JSON_BYTES_MAX {
+        ReferenceTable::check_bytes(bytes.len()).map_err(BadTable::new)?;
+    }
+    let text = actors::wire::text::decode(&bytes).map_err(|error| BadTable::new(error.to_string()))?;
+    if let Ok(rows) = serde_json::from_str::<Vec<IgnoredAny>>(&text) {
+        ReferenceTable::check_rows(rows.len()).map_err(BadTable::new)?;
+    }
+    serde_json::from_str(&text).map_err(|error| BadTable::new(format!("is not valid JSON: {error}")))
+}
+
+fn csv(path: &Path) -> Result<Value, BadTable> {
+    let table = Table::any(path)?;
+    let is_key: Vec<bool> = table.names.iter().map(|name| ReferenceTable::is_key(name)).collect();
+    let mut notation = Notation::new(table.separator);
+    let (mut count, mut bytes) = (0, 0);
+    each_row(&table, |cells| {
+        count += 1;
+        for (at, cell) in cells {
+            bytes += table.names[*at].len() + cell.len();
+            if !is_key[*at] {
+                notation.observe(cell);
+            }
+        }
+        ReferenceTable::check_rows(count).and(ReferenceTable::check_bytes(bytes))
+    })?;
+    let mut rows = Vec::with_capacity(count);
+    each_row(&table, |cells| {
+        let mut object = Map::new();
+        for (at, cell) in cells {
+            let name = &table.names[*at];
+            let value = if is_key[*at] { key(cell) } else { value(cell, &notation) };
+            object.insert(name.clone(), value.map_err(|reason| format!("{name}: {reason}"))?);
+        }
+        rows.push(Value::Object(object));
+        Ok(())
+    })?;
+    Ok(Value::Array(rows))
+}
+
+/// Passes the filled cells of each row, with their column numbers. Skips empty rows and columns without a name.
+fn each_row(table: &Table, mut visit: impl FnMut(&[(usize, &str)]) -> Result<(), String>) -> Result<(), BadTable> {
+    let (mut rows, mut row) = (table.rows()?, Row::default());
+    while rows.next(&mut row)? {
+        table.fits(&row)?;
+        let named = (0..table.names.len()).filter(|at| !table.names[*at].is_empty());
+        let cells = named.map(|at| (at, row.cell(at).unwrap_or_default().trim()));
+        let cells: Vec<_> = cells.filter(|(_, cell)| !cell.is_empty()).collect();
+        if !cells.is_empty() {
+            visit(&cells).map_err(|reason| BadTable::at(row.line, reason))?;
+        }
+    }
+    Ok(())
+}
+
+/// Keys stay text: firmware 1.10 is not 1.1.
+fn key(cell: &str) -> Result<Value, String> {
+    match number::is_scientific(cell) {
+        true => Err(format!(
+            "{cell:?} looks like a long number that a spreadsheet has rounded; format the column as text and save it again"
+        )),
+        false => Ok(Value::from(unguarded(cell))),
+    }
+}
+
+fn value(cell: &str, notation: &Notation) -> Result<Value, String> {
+    Ok(match cell.to_ascii_lowercase().as_str() {
+        "true" => Value::Bool(true),
+        "false" => Value::Bool(false),
+        _ => notation
+            .read(cell)?
+            .map_or_else(|| unguarded(cell).into(), Value::Number),
+    })
+}
+
+/// Names the first text of each column that has numbers too: it compares with no number.
+pub fn mixed_columns(rows: &Value) -> Vec<String> {
+    let rows = rows.as_array().into_iter().flatten().filter_map(Value::as_object);
+    // Whether a column has numbers, and its first text with the number of its row.
+    let mut columns = BTreeMap::new();
+    for (number, row) in (1..).zip(rows) {
+        for (name, value) in row {
+            let (has_numbers, text) = columns.entry(name).or_insert((false, None));
+            *has_numbers |= value.is_number();
+            *text = text.or(value.is_string().then_some((number, value)));
+        }
+    }
+    columns.retain(|name, (has_numbers, _)| *has_numbers && !ReferenceTable::is_key(name));
+    let warnings = columns.into_iter().filter_map(|(name, (_, text))| {
+        let (number, text) = text?;
+        Some(format!(
+            "row {number}: {name} is the text {text}, and a number in other rows; a rule that compares it with a \
+             number raises no alarm for these devices"
+        ))
+    });
+    warnings.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn read_text(text: &str) -> Result<Value, String> {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(file.path(), text).expect("written");
+        read(file.path()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_table_reads_the_same_however_it_was_saved() {
+        let expected = json!([{ "tags.kind": "pump", "max": 80, "low": 0.5 }, { "tags.kind": "fan", "max": 60.5 }]);
+        for text in [
+            "tags.kind,max,low\npump,80,0.5\nfan,60.5,\n",
+            "\u{feff}tags.kind;max;low\r\npump;80;0,5\r\nfan;60,5;\r\n;;\r\n",
+            "tags.kind\tmax\tlow\npump\t80\t0.5\nfan\t60.5\t\n",
+            "\u{feff} [{\"tags.kind\":\"pump\",\"max\":80,\"low\":0.5},{\"tags.kind\":\"fan\",\"max\":60.5}]",
+        ] {
+            assert_eq!(read_text(text), Ok(expected.clone()), "{text}");
+        }
+    }
+
+    #[test]
+    fn text_among_numbers_is_named() {
+        let rows = read_text("id,max,note\n7,80,a\npump,#DIV/0!,b\n").expect("a table");
+        let warnings = mixed_columns(&rows);
+        assert!(
+            warnings.len() == 1 && warnings[0].starts_with("row 2: max is the text"),
+            "{warnings:?}"
+        );
+    }
+
+    #[test]
+    fn keys_and_codes_stay_text() {
+        assert_eq!(
+            read_text("reported.fw,code\n1.10,007\n1.1,10.1.2.3\n7,89445001021983048260\n"),
+            Ok(json!([
+                { "reported.fw": "1.10", "code": "007" },
+                { "reported.fw": "1.1", "code": "10.1.2.3" },
+                { "reported.fw": "7", "code": "89445001021983048260" },
+            ]))
+        );
+        assert!(read_text("id,max\n8.9445E+18,1\n").unwrap_err().contains("rounded"));
+    }
+
+    #[test]
+    fn an_ambiguous_number_is_refused_with_its_line() {
+        let refusal = read_text("tags.kind;max\nfan;1.200\npump;80,5\n").unwrap_err();
+        assert!(refusal.starts_with("line 2: max: \"1.200\""), "{refusal}");
+    }
+
+    #[test]
+    fn the_limits_can_be_reached_and_are_named_beyond() {
+        let table = |rows: usize, note: &str| {
+            let rows: String = (0..rows).map(|row| format!("pump-{row:05},80,{note}\n")).collect();
+            read_text(&format!("id,max,note\n{rows}"))
+        };
+        assert_eq!(table(50_000, "").unwrap().as_array().map(Vec::len), Some(50_000));
+        assert!(table(50_001, "").unwrap_err().contains("50000 rows"));
+        assert!(table(5_000, &"x".repeat(1_000)).unwrap_err().contains("4 MiB"));
+        let json = format!("[{}{{}}]", "{},".repeat(50_000));
+        assert!(read_text(&json).unwrap_err().contains("50000 rows"));
+    }
+}

@@ -1,0 +1,146 @@
+//! Numbers as spreadsheets write them. A cell that could be two different numbers is refused.
+
+use serde_json::Number;
+
+/// What a file reveals about its decimal mark.
+pub struct Notation {
+    separator: char,
+    /// Some cell can only be read with this decimal mark.
+    has_decimal_point: bool,
+    has_decimal_comma: bool,
+}
+
+impl Notation {
+    pub fn new(separator: char) -> Self {
+        Self {
+            separator,
+            has_decimal_point: false,
+            has_decimal_comma: false,
+        }
+    }
+
+    /// Call it for every cell before the first [`Self::read`].
+    pub fn observe(&mut self, cell: &str) {
+        let cell = plain(cell);
+        let mark = Digits::of(&cell).filter(|digits| !digits.may_be_thousands);
+        let mark = mark.and_then(|digits| digits.mark);
+        self.has_decimal_point |= mark == Some('.');
+        self.has_decimal_comma |= mark == Some(',');
+    }
+
+    /// `None`: the cell is text.
+    pub fn read(&self, cell: &str) -> Result<Option<Number>, String> {
+        let ambiguous = || format!("{cell:?} can be read as more than one number; write it as 1200, 1.2 or 1234.5");
+        let text = plain(cell);
+        let Some(digits) = Digits::of(&text) else {
+            let unsigned = text.strip_prefix('-').unwrap_or(&text);
+            let is_grouped =
+                unsigned.contains(',') && unsigned.chars().all(|c| c.is_ascii_digit() || ",.' ".contains(c));
+            return if is_grouped { Err(ambiguous()) } else { Ok(None) };
+        };
+        let is_certain = match digits.mark {
+            Some(',') if self.separator == ',' => false,
+            Some(mark) if digits.may_be_thousands => self.decimal_mark() == Some(mark),
+            _ => true,
+        };
+        if !is_certain {
+            return Err(ambiguous());
+        }
+        let number: Number = text
+            .replace(',', ".")
+            .parse()
+            .map_err(|error| format!("{cell:?}: {error}"))?;
+        // An integer beyond 64 bits is an identifier, which a float would round.
+        let is_rounded = number.is_f64() && digits.mark.is_none() && !is_scientific(&text) && text != "-0";
+        Ok((!is_rounded).then_some(number))
+    }
+
+    fn decimal_mark(&self) -> Option<char> {
+        match (self.has_decimal_point, self.has_decimal_comma, self.separator) {
+            (_, _, ',') | (true, false, _) => Some('.'),
+            (false, true, _) | (false, false, ';') => Some(','),
+            _ => None,
+        }
+    }
+}
+
+/// A cell of the form `-123`, `1.5`, `1,5` or `1.5E+03`.
+struct Digits {
+    mark: Option<char>,
+    /// As in `1.200` and `12,500`.
+    may_be_thousands: bool,
+}
+
+impl Digits {
+    fn of(text: &str) -> Option<Self> {
+        let unsigned = text.strip_prefix('-').unwrap_or(text);
+        let mantissa = mantissa(unsigned).unwrap_or(unsigned);
+        let (whole, fraction) = mantissa.split_once(['.', ',']).unwrap_or((mantissa, "0"));
+        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        let is_number = is_digits(whole) && is_digits(fraction) && (whole == "0" || !whole.starts_with('0'));
+        is_number.then(|| Self {
+            mark: mantissa.chars().find(|c| ".,".contains(*c)),
+            may_be_thousands: mantissa == unsigned && whole != "0" && whole.len() <= 3 && fraction.len() == 3,
+        })
+    }
+}
+
+/// What precedes an exponent. Spreadsheets write the exponent's sign; `1E5` may be a code.
+fn mantissa(text: &str) -> Option<&str> {
+    let (mantissa, power) = ["E+", "E-", "e+", "e-"].iter().find_map(|mark| text.split_once(mark))?;
+    power.parse::<u8>().is_ok().then_some(mantissa)
+}
+
+pub fn is_scientific(cell: &str) -> bool {
+    mantissa(cell).is_some() && Digits::of(cell).is_some()
+}
+
+/// Without the spaces between thousands and the minus sign that spreadsheets may write.
+fn plain(cell: &str) -> String {
+    let cell = cell.replace('\u{2212}', "-");
+    let mut groups = cell.split(['\u{a0}', '\u{202f}']).skip(1);
+    match groups.all(|group| group.chars().take_while(char::is_ascii_digit).count() == 3) {
+        true => cell.replace(['\u{a0}', '\u{202f}'], ""),
+        false => cell,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_is_read_only_where_the_file_leaves_no_doubt() {
+        for (separator, other, cell, expected) in [
+            (';', "", "8.0E+01", Ok(Some(80.0))),
+            (';', "", "8,5E-01", Ok(Some(0.85))),
+            (';', "", "\u{2212}3", Ok(Some(-3.0))),
+            (';', "", "1\u{a0}234,5", Ok(Some(1234.5))),
+            (';', "", "1E5", Ok(None)),
+            (';', "", "1.234,5", Err(())),
+            (';', "", "1.200", Err(())),
+            (';', "80,5", "1.200", Err(())),
+            (';', "80.5", "1.200", Ok(Some(1.2))),
+            (';', "", "1,200", Ok(Some(1.2))),
+            (';', "80.5", "1,200", Err(())),
+            (';', "80,5", "0.125", Ok(Some(0.125))),
+            ('\t', "", "1,200", Err(())),
+            ('\t', "", "-1.200", Err(())),
+            ('\t', "0,5", "1,200", Ok(Some(1.2))),
+            (',', "", "1.200", Ok(Some(1.2))),
+            (',', "", "1,200", Err(())),
+            (',', "", "1,5", Err(())),
+        ] {
+            let mut notation = Notation::new(separator);
+            [other, cell].iter().for_each(|cell| notation.observe(cell));
+            let read = notation
+                .read(cell)
+                .map(|number| number.and_then(|number| number.as_f64()));
+            assert_eq!(
+                read.map_err(drop),
+                expected,
+                "{cell:?} beside {other:?} with {separator:?}"
+            );
+        }
+    }
+}
