@@ -1,5 +1,6 @@
 //! Rules and the tables that they look up: what people want to be told of, and what is to be done then.
 
+use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
 use actors::rules::{Action, Notice, Rule, Table, Way};
 use actors::time::Timestamp;
@@ -17,6 +18,7 @@ use utoipa::ToSchema;
 
 use super::body::{Body, JSON};
 use super::context::Context;
+use super::etag::{self, IfMatch};
 use super::membership::admin;
 use super::problem::{Kind, Problem};
 use super::unevaluated::{self, UnevaluatedView};
@@ -142,22 +144,47 @@ pub async fn get(context: Context, name: web::Path<String>) -> Result<HttpRespon
     let definitions = context.app.backend.definitions();
     let definition = definitions.get(&at).ok_or_else(|| missing(&at))?;
     context.page_room().await?;
-    Ok(HttpResponse::Ok().json(RuleView {
+    let tag = (ETAG, etag::text(definition.revision));
+    Ok(HttpResponse::Ok().insert_header(tag).json(RuleView {
         watch: Some(watch(&context, &at.2).await),
         ..rule_view(&at.2, definition)
     }))
 }
 
 #[utoipa::path(put, path = "/api/v1/rules/{name}", tag = "alarms", operation_id = "putRule",
-    params(("name" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = Value,
+    params(("name" = String, Path, description = "1 to 64 letters, digits and -._"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: only if there is no rule of this name"),
+        ("If-Match" = Option<String>, Header, description = "Only if the rule still has this ETag")), request_body = Value,
     responses((status = 200, description = "Devices go by it from now on. Alarms that are open stay open", body = RuleView),
-        (status = 409, description = "There are as many rules as there may be")))]
+        (status = 409, description = "There are as many rules as there may be"),
+        (status = 412, description = "The rule exists already, or has changed since it was read")))]
 pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
     let text = given(&body)?;
     let name = name.into_inner();
     check(&context, &name, &text)?;
-    let definition = define(&context, (DefinitionKind::Rule, name.clone()), text).await?;
-    Ok(HttpResponse::Ok().json(rule_view(&name, &definition)))
+    let if_revision = expected_revision(&context, &name)?;
+    let definition = define(&context, (DefinitionKind::Rule, name.clone()), text, if_revision).await?;
+    let tag = (ETAG, etag::text(definition.revision));
+    Ok(HttpResponse::Ok()
+        .insert_header(tag)
+        .json(rule_view(&name, &definition)))
+}
+
+/// The revision that a conditional request expects of a rule; 0: the rule must not exist.
+fn expected_revision(context: &Context, name: &str) -> Result<Option<u64>, Problem> {
+    if etag::must_be_absent(context.headers())? {
+        return Ok(Some(0));
+    }
+    match etag::if_match(context.headers())? {
+        IfMatch::Unasked => Ok(None),
+        IfMatch::Version(revision) => Ok(Some(revision)),
+        IfMatch::Any => {
+            let definitions = context.app.backend.definitions();
+            let known = definitions.get(&(context.tenant, DefinitionKind::Rule, name.to_owned()));
+            let absent = || Problem::new(Kind::PreconditionFailed, format!("there is no rule {name:?}"));
+            known.map(|known| Some(known.revision)).ok_or_else(absent)
+        }
+    }
 }
 
 #[utoipa::path(delete, path = "/api/v1/rules/{name}", tag = "alarms", operation_id = "deleteRule",
@@ -203,7 +230,7 @@ pub async fn put_table(
     table.map_err(|reason| Problem::new(Kind::InvalidBody, reason))?;
     let name = name.into_inner();
     check_name(&name)?;
-    let definition = define(&context, (DefinitionKind::Table, name.clone()), text).await?;
+    let definition = define(&context, (DefinitionKind::Table, name.clone()), text, None).await?;
     Ok(HttpResponse::Ok().json(table_view(&name, &definition)))
 }
 
@@ -313,6 +340,7 @@ async fn define(
     context: &Context,
     (kind, name): (DefinitionKind, String),
     text: String,
+    if_revision: Option<u64>,
 ) -> Result<Definition, Problem> {
     let at = (context.tenant, kind, name);
     let change = DefinitionChange::Put {
@@ -320,7 +348,7 @@ async fn define(
         text,
         changed: Timestamp(0),
         changed_by: String::new(),
-        if_revision: None,
+        if_revision,
     };
     let definition = admin(context, Box::new(change)).await?.definition;
     // A message that is sent after the answer is judged by it. A node that cannot be asked soon leads nothing.
