@@ -4,6 +4,7 @@
 //! what they need from below. No disk, no socket and no Raft is named here, and no clock is read.
 
 pub mod audit;
+pub mod budget;
 pub mod device;
 pub mod expr;
 pub mod feed;

@@ -1,44 +1,57 @@
-//! Counts the commands of a shard that are not answered yet, and refuses beyond a bound.
+//! Counts the commands of a shard that are not answered yet, and refuses beyond the limit or the tenant's share of it.
 //!
 //! The count follows the reply port, so it comes down however a command ends: answered by the
 //! journal, refused on the way, or dropped by a panic.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::budget::{Exhausted, SharedBudget, TenantBudget};
+use crate::id::TenantId;
 use crate::ports::{CallError, ReplyTo};
 
 pub(super) struct Admission {
-    outstanding: Arc<AtomicUsize>,
-    max: usize,
+    total: Arc<SharedBudget>,
+    /// One for each tenant that has sent a command.
+    budgets: BTreeMap<TenantId, Arc<TenantBudget>>,
 }
 
 impl Admission {
     pub(super) fn new(max: usize) -> Self {
         Self {
-            outstanding: Arc::default(),
-            max,
+            total: SharedBudget::new(max),
+            budgets: BTreeMap::new(),
         }
     }
 
     pub(super) fn outstanding(&self) -> usize {
-        self.outstanding.load(Ordering::Relaxed)
+        self.total.used()
     }
 
-    /// The reply port to carry on with, or `None` when the shard holds enough already; then
-    /// `reply` has been told so.
-    pub(super) fn admit(&self, reply: ReplyTo) -> Option<ReplyTo> {
-        // Only this thread adds, so nothing can slip in between the look and the step.
-        if self.outstanding() >= self.max {
-            refuse(reply, "commands of this shard");
+    /// The reply port to carry on with, or `None` when the command was refused through `reply`.
+    pub(super) fn admit(&mut self, tenant: TenantId, enabled_tenants: usize, reply: ReplyTo) -> Option<ReplyTo> {
+        let total = &self.total;
+        let budget = self.budgets.entry(tenant).or_insert_with(|| TenantBudget::new(total));
+        if let Err(exhausted) = budget.try_acquire(1, enabled_tenants) {
+            let what = match exhausted {
+                Exhausted::Limit => "commands of this shard",
+                Exhausted::Share => "the tenant's share of this shard's queue",
+            };
+            refuse(reply, what);
             return None;
         }
-        self.outstanding.fetch_add(1, Ordering::Relaxed);
-        let outstanding = Arc::clone(&self.outstanding);
+        let budget = Arc::clone(budget);
         Some(ReplyTo::new(move |result| {
-            outstanding.fetch_sub(1, Ordering::Relaxed);
+            budget.release(1);
             reply.send(result);
         }))
+    }
+
+    pub(super) fn take_share_refusals(&self) -> Vec<(TenantId, u64)> {
+        let budgets = self.budgets.iter();
+        budgets
+            .filter_map(|(tenant, budget)| Some((*tenant, budget.take_refusals()?)))
+            .collect()
     }
 }
 

@@ -19,7 +19,7 @@ use super::device_actor::{DeviceActor, DeviceSlot, HostShared, QueuedCommand, Ru
 use super::idle::{IdleOrder, Look};
 use super::spawn::Spawn;
 use crate::device::Command;
-use crate::id::DeviceKey;
+use crate::id::{DeviceKey, TenantId};
 use crate::ports::{Journal, ReplyTo, Store, Ticket};
 
 /// Hashed with fixed keys: the order is the same in every run. A set of boxes, because its slots
@@ -158,7 +158,8 @@ impl ShardHost {
     /// # Errors
     /// The device's state could not be read (its caller hears `Unknown`). Stop serving the shard.
     pub fn deliver(&mut self, key: DeviceKey, command: Command, reply: ReplyTo) -> io::Result<()> {
-        let Some(reply) = self.admission.admit(reply) else {
+        let enabled_tenants = self.shared.rules.policy.enabled_tenants();
+        let Some(reply) = self.admission.admit(key.tenant, enabled_tenants, reply) else {
             self.counts.overloaded += 1;
             return Ok(());
         };
@@ -219,6 +220,11 @@ impl ShardHost {
     /// refused for it: that is for `active_max` alone. For use under memory pressure.
     pub fn limit_active(&mut self, awake_max: usize) {
         self.awake_max = awake_max;
+    }
+
+    /// Commands that were refused since the last call because their tenant had used its share of `queue_max`.
+    pub fn take_share_refusals(&self) -> Vec<(TenantId, u64)> {
+        self.admission.take_share_refusals()
     }
 
     pub fn counts(&self) -> HostCounts {

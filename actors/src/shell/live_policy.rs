@@ -2,6 +2,7 @@
 //!
 //! A change is seen by the next decision. `apply` never reads it, so replicas cannot differ by it.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 use crate::device::{Policy, Standing};
@@ -9,20 +10,27 @@ use crate::rules::Book;
 
 /// Clones share one policy.
 #[derive(Clone, Debug, Default)]
-pub struct LivePolicy(Arc<RwLock<Policy>>);
+pub struct LivePolicy {
+    policy: Arc<RwLock<Policy>>,
+    /// Outside the lock, because it is read for every message.
+    enabled_tenants: Arc<AtomicUsize>,
+}
 
 impl LivePolicy {
     pub fn new(policy: Policy) -> Self {
-        Self(Arc::new(RwLock::new(policy)))
+        Self {
+            policy: Arc::new(RwLock::new(policy)),
+            enabled_tenants: Arc::default(),
+        }
     }
 
     pub fn get(&self) -> Policy {
-        self.0.read().expect("no holder of this lock panics").clone()
+        self.policy.read().expect("no holder of this lock panics").clone()
     }
 
     /// Jobs, configurations and rules stay: see [`Self::stand`] and [`Self::watch`].
     pub fn set(&self, policy: Policy) {
-        let mut kept = self.0.write().expect("no holder of this lock panics");
+        let mut kept = self.policy.write().expect("no holder of this lock panics");
         let (standing, rules) = (std::mem::take(&mut kept.standing), std::mem::take(&mut kept.rules));
         *kept = Policy {
             standing,
@@ -33,11 +41,20 @@ impl LivePolicy {
 
     /// From now on devices go by these jobs and configurations.
     pub fn stand(&self, standing: Arc<Standing>) {
-        self.0.write().expect("no holder of this lock panics").standing = standing;
+        self.policy.write().expect("no holder of this lock panics").standing = standing;
     }
 
     /// From now on devices go by these rules.
     pub fn watch(&self, rules: Arc<Book>) {
-        self.0.write().expect("no holder of this lock panics").rules = rules;
+        self.policy.write().expect("no holder of this lock panics").rules = rules;
+    }
+
+    /// Among how many tenants a [`crate::budget::SharedBudget`] is divided; 0 until it is set.
+    pub fn enabled_tenants(&self) -> usize {
+        self.enabled_tenants.load(Ordering::Relaxed)
+    }
+
+    pub fn set_enabled_tenants(&self, count: usize) {
+        self.enabled_tenants.store(count, Ordering::Relaxed);
     }
 }

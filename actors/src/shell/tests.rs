@@ -27,6 +27,7 @@ struct Fixture {
     host: ShardHost,
     ledger: Rc<Ledger>,
     clock: Arc<StillClock>,
+    policy: LivePolicy,
     heard: Arc<Mutex<Vec<(&'static str, CallResult)>>>,
 }
 
@@ -46,6 +47,7 @@ impl Fixture {
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             decide,
         };
+        let policy = rules.policy.clone();
         let host = ShardHost::new(HostParts {
             rules: Rc::new(rules),
             journal: Rc::clone(&ledger) as _,
@@ -57,15 +59,20 @@ impl Fixture {
             host,
             ledger,
             clock,
+            policy,
             heard: Arc::default(),
         }
     }
 
     /// Delivers; the outcome is heard under `label`.
     fn send(&mut self, label: &'static str, device: &str, command: Command) {
+        self.send_to(label, key(device), command);
+    }
+
+    fn send_to(&mut self, label: &'static str, key: DeviceKey, command: Command) {
         let heard = Arc::clone(&self.heard);
         let reply = ReplyTo::new(move |result| heard.lock().unwrap().push((label, result)));
-        self.host.deliver(key(device), command, reply).unwrap();
+        self.host.deliver(key, command, reply).unwrap();
     }
 
     fn labels(&self) -> Vec<&'static str> {

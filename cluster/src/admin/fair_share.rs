@@ -11,7 +11,7 @@ use crate::catalog::enrollment::GROUPS_OF_ALL_MAX;
 use crate::catalog::images::IMAGES_MAX;
 use crate::catalog::policy::POLICIES_OF_ALL_MAX;
 use crate::catalog::{ImageChange, Images, PolicyChange, Tenants};
-use crate::quota::{ShareExceeded, SharedLimit};
+use crate::quota::{Resource, ShareExceeded, SharedLimit};
 
 impl AdminAsk {
     /// Whether the request may add to a limit that all tenants share.
@@ -35,18 +35,26 @@ impl AdminAsk {
                 let now = admin.clock.now();
                 let valid = access.tokens.values().filter(|token| token.expires > now);
                 let owners = valid.filter_map(|token| token.tenant);
-                let limit = (TOKENS_OF_TENANTS_MAX, "the cluster's API tokens");
+                let limit = (Resource::ApiTokens, TOKENS_OF_TENANTS_MAX, "the cluster's API tokens");
                 let tenant = add.token.tenant;
                 tenant.map_or(Ok(()), |tenant| one_more(&tenants, tenant, limit, owners))
             }
             Self::PutEnrollment(put) if !catalog.enrollments.contains_key(&(put.tenant, put.id.clone())) => {
                 let owners = catalog.enrollments.keys().map(|(tenant, _)| *tenant);
-                let limit = (GROUPS_OF_ALL_MAX, "the cluster's enrollment groups");
+                let limit = (
+                    Resource::EnrollmentGroups,
+                    GROUPS_OF_ALL_MAX,
+                    "the cluster's enrollment groups",
+                );
                 one_more(&tenants, put.tenant, limit, owners)
             }
             Self::ChangePolicy(PolicyChange::Create { tenant, name, .. }) if access.policy(*tenant, name).is_none() => {
                 let owners = access.policies.keys().map(|(tenant, _)| *tenant);
-                let limit = (POLICIES_OF_ALL_MAX, "the cluster's shared access policies");
+                let limit = (
+                    Resource::AccessPolicies,
+                    POLICIES_OF_ALL_MAX,
+                    "the cluster's shared access policies",
+                );
                 one_more(&tenants, *tenant, limit, owners)
             }
             Self::ChangeImage(change) => {
@@ -81,14 +89,16 @@ pub fn check_image_share(images: &Images, tenants: &Tenants, change: &ImageChang
         return Ok(());
     }
     let owners = images.by_id.keys().map(|(tenant, _)| *tenant);
-    one_more(tenants, *tenant, (IMAGES_MAX, "the cluster's firmware images"), owners)?;
+    let limit = (Resource::Images, IMAGES_MAX, "the cluster's firmware images");
+    one_more(tenants, *tenant, limit, owners)?;
     // A file of several tenants is stored once, and is charged to the tenant that added it first.
     let mut entries: Vec<_> = images.by_id.iter().collect();
     entries.sort_by_key(|((_, id), image)| (*id, image.added));
     entries.dedup_by_key(|((_, id), _)| *id);
     let usage = entries.iter().map(|((tenant, _), image)| (*tenant, image.size));
     let is_stored = images.owners(*id).next().is_some();
-    match is_stored || SharedLimit::new(*bytes_max).admits(tenants, (*tenant, image.size), usage) {
+    let limit = SharedLimit::new(*bytes_max);
+    match is_stored || limit.admit(Resource::ImageBytes, tenants, (*tenant, image.size), usage) {
         true => Ok(()),
         false => Err(ShareExceeded("the storage for firmware images (artifacts.bytes_max)")),
     }
@@ -98,10 +108,11 @@ pub fn check_image_share(images: &Images, tenants: &Tenants, change: &ImageChang
 fn one_more(
     tenants: &Tenants,
     tenant: TenantId,
-    (limit, what): (usize, &'static str),
+    (resource, limit, what): (Resource, usize, &'static str),
     owners: impl Iterator<Item = TenantId>,
 ) -> Result<(), ShareExceeded> {
-    match SharedLimit::new(limit as u64).admits(tenants, (tenant, 1), owners.map(|owner| (owner, 1))) {
+    let usage = owners.map(|owner| (owner, 1));
+    match SharedLimit::new(limit as u64).admit(resource, tenants, (tenant, 1), usage) {
         true => Ok(()),
         false => Err(ShareExceeded(what)),
     }

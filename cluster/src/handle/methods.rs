@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Cluster;
 use crate::api::{MethodCall, MethodError, MethodReply, MethodResult};
 use crate::catalog::Tenants;
-use crate::quota::{TenantPermit, TenantPool};
+use crate::quota::{Resource, TenantPermit, TenantPool};
 use crate::router::protocol::KIND_METHOD;
 use crate::transport::{Class, SendError};
 
@@ -57,8 +57,8 @@ impl Budget {
         Self {
             calls: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            call_shares: TenantPool::new(METHOD_CALLS_MAX, tenants.clone()),
-            byte_shares: TenantPool::new(METHOD_CALL_BYTES_MAX, tenants.clone()),
+            call_shares: TenantPool::new(Resource::MethodCalls, METHOD_CALLS_MAX, tenants.clone()),
+            byte_shares: TenantPool::new(Resource::MethodCallBytes, METHOD_CALL_BYTES_MAX, tenants.clone()),
         }
     }
 

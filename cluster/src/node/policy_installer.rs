@@ -59,6 +59,8 @@ impl PolicyInstaller {
         let disabled = tenants.all().filter(|tenant| !tenant.enabled);
         let disabled: BTreeSet<TenantId> = disabled.map(|tenant| tenant.id).collect();
 
+        self.policy.set_enabled_tenants(tenants.all().count() - disabled.len());
+
         let mut standing = jobs.standing();
         (standing.is_behind, standing.disabled) = (is_behind, disabled.clone());
         let mut library = self.library.lock().unwrap_or_else(PoisonError::into_inner);

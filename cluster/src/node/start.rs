@@ -45,7 +45,7 @@ use crate::figures::LastHour;
 use crate::fitness::Reason;
 use crate::freshness::CatalogState;
 use crate::images::ImageStore;
-use crate::quota::{AskUse, Ledger, Meters};
+use crate::quota::{AskUse, Ledger, Meters, Resource};
 use crate::raft::vouches::Timing;
 use crate::requests::node::Used;
 use crate::requests::Asking;
@@ -583,7 +583,7 @@ fn shard_env(
     stop: watch::Receiver<bool>,
 ) -> Arc<ShardEnv> {
     let (notes, life, roles) = (peers.clone(), peers.clone(), peers.router.clone());
-    let transport = transport.clone();
+    let (transport, service) = (transport.clone(), peers.service.clone());
     Arc::new(ShardEnv {
         config: config.clone(),
         clock: clock.clone(),
@@ -597,6 +597,11 @@ fn shard_env(
                 metrics::counter!("holdfast_raft_elections_total", "shard" => shard.to_string()).increment(1);
             }
             roles.role_changed(shard, role);
+        }),
+        share_refused: Arc::new(move |tenant, count| {
+            if let Some(admin) = service.admin.get() {
+                Resource::ShardQueue.count_refusals(&admin.tenants.borrow(), tenant, count);
+            }
         }),
         scheduler: peers.proposals.clone(),
         level: peers.router.level.clone(),

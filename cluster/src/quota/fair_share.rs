@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use actors::id::TenantId;
 use tokio::sync::{watch, Notify};
 
+use super::Resource;
 use crate::catalog::Tenants;
 
 /// A limit, and the part of it that is reserved for the tenants in equal shares.
@@ -41,8 +42,22 @@ impl SharedLimit {
         total <= self.limit - self.reserved
     }
 
-    /// Whether `tenant` may use `amount` more. `usage` may name a tenant several times.
-    pub fn admits(
+    /// Whether `tenant` may use `amount` more; a refusal is counted. `usage` may name a tenant several times.
+    pub fn admit(
+        self,
+        resource: Resource,
+        tenants: &Tenants,
+        (tenant, amount): (TenantId, u64),
+        usage: impl IntoIterator<Item = (TenantId, u64)>,
+    ) -> bool {
+        let is_admitted = self.admits(tenants, (tenant, amount), usage);
+        if !is_admitted {
+            resource.count_refusals(tenants, tenant, 1);
+        }
+        is_admitted
+    }
+
+    fn admits(
         self,
         tenants: &Tenants,
         (tenant, amount): (TenantId, u64),
@@ -69,6 +84,7 @@ impl SharedLimit {
 /// Tracks what each tenant holds of one limit of this node.
 #[derive(Debug)]
 pub struct TenantPool {
+    resource: Resource,
     limit: SharedLimit,
     tenants: watch::Receiver<Arc<Tenants>>,
     usage: Mutex<BTreeMap<TenantId, u64>>,
@@ -86,8 +102,9 @@ pub struct TenantPermit {
 }
 
 impl TenantPool {
-    pub fn new(limit: usize, tenants: watch::Receiver<Arc<Tenants>>) -> Arc<Self> {
+    pub fn new(resource: Resource, limit: usize, tenants: watch::Receiver<Arc<Tenants>>) -> Arc<Self> {
         Arc::new(Self {
+            resource,
             limit: SharedLimit::new(limit as u64),
             tenants,
             usage: Mutex::default(),
@@ -99,16 +116,32 @@ impl TenantPool {
     /// `None`: the tenant has used its share. A tenant that holds nothing is always admitted, so that a small limit
     /// cannot lock it out.
     pub fn try_acquire(self: &Arc<Self>, tenant: TenantId, amount: usize) -> Option<TenantPermit> {
-        let amount = amount as u64;
-        let mut usage = self.usage();
-        let is_admitted = !usage.contains_key(&tenant)
+        let permit = self.attempt(tenant, amount);
+        if permit.is_none() {
+            self.resource.count_refusals(&self.tenants.borrow(), tenant, 1);
+        }
+        permit
+    }
+
+    /// Whether the tenant could acquire `amount` more. Acquires and counts nothing.
+    pub fn has_headroom(&self, tenant: TenantId, amount: usize) -> bool {
+        self.admits(&self.usage(), tenant, amount as u64)
+    }
+
+    fn admits(&self, usage: &BTreeMap<TenantId, u64>, tenant: TenantId, amount: u64) -> bool {
+        !usage.contains_key(&tenant)
             || self.limit.is_uncontended(usage.values().sum::<u64>() + amount)
             || self.limit.admits(
                 &self.tenants.borrow(),
                 (tenant, amount),
                 usage.iter().map(|(tenant, used)| (*tenant, *used)),
-            );
-        if !is_admitted {
+            )
+    }
+
+    fn attempt(self: &Arc<Self>, tenant: TenantId, amount: usize) -> Option<TenantPermit> {
+        let amount = amount as u64;
+        let mut usage = self.usage();
+        if !self.admits(&usage, tenant, amount) {
             return None;
         }
         if amount > 0 {
@@ -122,10 +155,13 @@ impl TenantPool {
     pub async fn acquire(self: &Arc<Self>, tenant: TenantId, amount: usize) -> TenantPermit {
         let queue = self.queue(tenant);
         let _head = queue.lock().await;
+        if let Some(permit) = self.try_acquire(tenant, amount) {
+            return permit;
+        }
         loop {
             // Created first, so that a release between the attempt and the wait is not missed.
             let released = self.released.notified();
-            if let Some(permit) = self.try_acquire(tenant, amount) {
+            if let Some(permit) = self.attempt(tenant, amount) {
                 return permit;
             }
             released.await;
@@ -143,6 +179,10 @@ impl TenantPool {
 }
 
 impl TenantPermit {
+    pub fn tenant(&self) -> TenantId {
+        self.tenant
+    }
+
     /// Releases everything above `amount`.
     pub fn shrink_to(&mut self, amount: usize) {
         let surplus = self.amount.saturating_sub(amount as u64);
@@ -229,7 +269,7 @@ mod tests {
     fn a_pool_admits_a_waiting_tenant_when_capacity_is_released() {
         let tenants = tenants(2, 0);
         let (busy, quiet) = (TenantId::DEFAULT, tenants.named("t1").unwrap().id);
-        let pool = TenantPool::new(8, watch::channel(Arc::new(tenants)).1);
+        let pool = TenantPool::new(Resource::MethodCalls, 8, watch::channel(Arc::new(tenants)).1);
         let mut held = pool.try_acquire(busy, 6).unwrap();
         assert!(pool.try_acquire(busy, 1).is_none());
         assert!(pool.try_acquire(quiet, 2).is_some());

@@ -7,6 +7,7 @@
 mod fair_share;
 mod ledger;
 mod meter;
+mod resource;
 mod slot_pool;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use fair_share::{ShareExceeded, SharedLimit, TenantPermit, TenantPool};
 pub use ledger::{AskUse, Ledger};
 pub use meter::{messages_in, ConnectionSlot, Meter, Meters};
+pub use resource::Resource;
 pub use slot_pool::{SlotPool, TenantSlot};
 
 use crate::catalog::Quota;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actors::id::TenantId;
 use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};
 
-use super::{TenantPermit, TenantPool};
+use super::{Resource, TenantPermit, TenantPool};
 use crate::catalog::Tenants;
 
 #[derive(Debug)]
@@ -22,10 +22,10 @@ pub struct TenantSlot {
 }
 
 impl SlotPool {
-    pub fn new(slots: usize, tenants: watch::Receiver<Arc<Tenants>>) -> Self {
+    pub fn new(resource: Resource, slots: usize, tenants: watch::Receiver<Arc<Tenants>>) -> Self {
         Self {
             free: Arc::new(Semaphore::new(slots)),
-            shares: TenantPool::new(slots, tenants),
+            shares: TenantPool::new(resource, slots, tenants),
         }
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::device::Command;
-use actors::id::{DeviceKey, Gateway, NodeId, ShardId};
+use actors::id::{DeviceKey, Gateway, NodeId, ShardId, TenantId};
 use actors::level::CurrentLevel;
 use actors::ports::{CallError, Downlink, ReplyTo, Store};
 use actors::shell::{on_this_local_set, HostCounts, HostLimits, HostParts, Rules, ShardHost};
@@ -127,6 +127,8 @@ pub struct ShardEnv {
     pub memory_full: Arc<std::sync::atomic::AtomicBool>,
     /// Called with every change of a group's role.
     pub role_changed: RoleChanged,
+    /// Counts commands that exceeded their tenant's share of a shard's queue.
+    pub share_refused: Arc<dyn Fn(TenantId, u64) + Send + Sync>,
     /// Ends the process, with the reason.
     pub fatal: OnFatal,
     pub stop: watch::Receiver<bool>,
@@ -585,6 +587,9 @@ impl Runtime {
         let Lead::Serving(serving) = &mut self.lead else { return };
         if sweep {
             serving.sweep_at = next_sweep(self.group.shard, serving.sweeps.is_calm());
+            for (tenant, count) in serving.host.take_share_refusals() {
+                (self.env.share_refused)(tenant, count);
+            }
         }
         let result = due.and_then(|due| {
             for (key, command) in due {

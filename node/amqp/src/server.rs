@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::Arbiter;
-use cluster::quota::SlotPool;
+use cluster::quota::{Resource, SlotPool};
 use node_base::audit::Desk;
 use node_base::observe::metrics::names;
 use node_base::pipe::{Pipe, Pipes};
@@ -90,8 +90,8 @@ impl AmqpServer {
                 door: config.door,
                 desk: config.desk,
                 pipes: config.pipes,
-                readers: SlotPool::new(READERS_MAX, tenants.clone()),
-                connections: SlotPool::new(CONNECTIONS_MAX, tenants),
+                readers: SlotPool::new(Resource::AmqpPartitions, READERS_MAX, tenants.clone()),
+                connections: SlotPool::new(Resource::ConsumerConnections, CONNECTIONS_MAX, tenants),
                 held_bytes: Cell::new(0),
             });
             let places = Rc::new(Places {

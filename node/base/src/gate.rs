@@ -3,20 +3,20 @@
 //! Beyond capacity something has to wait. What waits in a client's socket costs nothing and delays
 //! nobody else; what waits further in delays heartbeats, reads and every other device. So a gate
 //! lets through what comes back within [`TARGET`], and connections whose packets find it full are
-//! not read from until their turn comes, first come, first served.
+//! not read from until their turn comes. Tenants take turns, and within a tenant it is first come, first served.
 //!
 //! One gate per shard: a shard without a leader must not close the door to the others. The limit
 //! follows the latency that is measured, as in TCP Vegas; nothing has to be configured, and a
 //! slower disk or a busier machine is taken into account within a second.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use actors::id::ShardId;
+use actors::id::{ShardId, TenantId};
 use futures::task::AtomicWaker;
 use tokio::sync::Semaphore;
 
@@ -81,7 +81,37 @@ impl Gates {
     }
 }
 
-type Queue = VecDeque<Arc<dyn Waiting>>;
+/// One FIFO queue for each tenant, served round-robin, so that more connections do not win a tenant more turns.
+#[derive(Default)]
+struct Queue {
+    /// Empty queues stay, so that waiting allocates nothing.
+    by_tenant: BTreeMap<TenantId, VecDeque<Arc<dyn Waiting>>>,
+    /// The tenants with a non-empty queue, the next one first.
+    rotation: VecDeque<TenantId>,
+    len: usize,
+}
+
+impl Queue {
+    fn push(&mut self, tenant: TenantId, waiting: Arc<dyn Waiting>) {
+        let queue = self.by_tenant.entry(tenant).or_default();
+        if queue.is_empty() {
+            self.rotation.push_back(tenant);
+        }
+        queue.push_back(waiting);
+        self.len += 1;
+    }
+
+    fn pop(&mut self) -> Option<Arc<dyn Waiting>> {
+        let tenant = self.rotation.pop_front()?;
+        let queue = self.by_tenant.get_mut(&tenant)?;
+        let first = queue.pop_front()?;
+        if !queue.is_empty() {
+            self.rotation.push_back(tenant);
+        }
+        self.len -= 1;
+        Some(first)
+    }
+}
 
 pub struct Gate {
     /// Let through and not answered, and granted to a connection that has not used it yet.
@@ -148,11 +178,11 @@ impl Gate {
                 .is_ok()
     }
 
-    /// Puts somebody into the queue, who gets a grant when his turn comes.
-    pub fn wait(&self, waiting: Arc<dyn Waiting>) {
+    /// Queues a connection or request of `tenant`, which gets a grant when its turn comes.
+    pub fn wait(&self, tenant: TenantId, waiting: Arc<dyn Waiting>) {
         let mut queue = self.queue();
-        queue.push_back(waiting);
-        self.waiting.store(queue.len(), Ordering::SeqCst);
+        queue.push(tenant, waiting);
+        self.waiting.store(queue.len, Ordering::SeqCst);
         // What left in between has not seen the queue.
         self.hand_out(&mut queue);
         drop(queue);
@@ -195,9 +225,9 @@ impl Gate {
 
     /// One command's way through and back, for callers without a connection: waits for its turn, up
     /// to `patience`. `None`: refuse it.
-    pub async fn pass(&self, patience: Duration) -> Option<Pass<'_>> {
+    pub async fn pass(&self, tenant: TenantId, patience: Duration) -> Option<Pass<'_>> {
         if !self.enter() {
-            self.turn(patience).await?;
+            self.turn(tenant, patience).await?;
         }
         Some(Pass {
             gate: self,
@@ -205,12 +235,12 @@ impl Gate {
         })
     }
 
-    async fn turn(&self, patience: Duration) -> Option<()> {
+    async fn turn(&self, tenant: TenantId, patience: Duration) -> Option<()> {
         let place = Place {
             gate: self,
             turn: Arc::default(),
         };
-        self.wait(place.turn.clone());
+        self.wait(tenant, place.turn.clone());
         let granted = poll_fn(|cx| {
             place.turn.waker.register(cx.waker());
             match place.turn.take() {
@@ -241,21 +271,21 @@ impl Gate {
 
     fn hand_out(&self, queue: &mut Queue) {
         let limit = self.limit.load(Ordering::Relaxed);
-        while !queue.is_empty() {
+        while queue.len > 0 {
             let inside = self.inside.load(Ordering::SeqCst);
             let room = limit.saturating_sub(inside);
             if room < TURN_MIN {
                 // What is inside will leave, and look again.
                 break;
             }
-            let Some(first) = queue.pop_front() else { break };
+            let Some(first) = queue.pop() else { break };
             let grant = room.min(QUANTUM);
             self.inside.fetch_add(grant, Ordering::SeqCst);
             if !first.grant(grant) {
                 self.inside.fetch_sub(grant, Ordering::SeqCst);
             }
         }
-        self.waiting.store(queue.len(), Ordering::SeqCst);
+        self.waiting.store(queue.len, Ordering::SeqCst);
     }
 }
 
@@ -377,7 +407,7 @@ mod tests {
         let gate = gate();
         assert_eq!(fill(&gate), LIMIT);
         let turns: Vec<Arc<Turn>> = (0..3).map(|_| Arc::default()).collect();
-        turns.iter().for_each(|turn| gate.wait(turn.clone()));
+        turns.iter().for_each(|turn| gate.wait(TenantId::DEFAULT, turn.clone()));
         let grants = || turns.iter().map(|turn| turn.take()).collect::<Vec<_>>();
         assert_eq!(grants(), [0, 0, 0]);
 
@@ -391,14 +421,29 @@ mod tests {
         assert!(gate.enter());
     }
 
+    #[test]
+    fn tenants_take_turns_however_many_connections_wait() {
+        let gate = gate();
+        fill(&gate);
+        let turns: Vec<Arc<Turn>> = (0..7).map(|_| Arc::default()).collect();
+        for (turn, tenant) in turns.iter().zip([1, 1, 1, 1, 2, 2, 3]) {
+            gate.wait(TenantId(tenant), turn.clone());
+        }
+        for expected in [0, 4, 6, 1, 5, 2, 3] {
+            gate.leave(QUANTUM);
+            assert_eq!(turns.iter().position(|turn| turn.take() > 0), Some(expected));
+        }
+        assert_eq!(gate.waiting.load(Ordering::SeqCst), 0);
+    }
+
     /// A connection that ended does not keep what it was granted.
     #[test]
     fn what_is_granted_to_the_dead_goes_to_the_next() {
         let gate = gate();
         fill(&gate);
         let (dead, alive) = (Arc::<Turn>::default(), Arc::<Turn>::default());
-        gate.wait(dead.clone());
-        gate.wait(alive.clone());
+        gate.wait(TenantId::DEFAULT, dead.clone());
+        gate.wait(TenantId::DEFAULT, alive.clone());
         assert_eq!(dead.close(), 0);
         gate.leave(QUANTUM);
         assert_eq!(alive.take(), QUANTUM);

@@ -32,6 +32,7 @@ use node_base::view::TENANT_HEADER;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::connection_share::share_exceeded;
 use super::context::{App, Arrived};
 use super::problem::{Kind, Problem};
 use super::{own, session, signed, stale_catalog};
@@ -124,18 +125,23 @@ pub async fn authenticate(
     request.extensions_mut().insert(Arrived(Instant::now()));
     match identified(&request).await {
         Ok(principal) => {
-            let app = request.app_data::<web::Data<App>>().expect("the server registers it");
+            let app = request
+                .app_data::<web::Data<App>>()
+                .expect("the server registers it")
+                .clone();
             // The cluster's own tokens are exempt, so that its operators can always reach it.
-            let share = principal.who.of().map(|tenant| app.requests.try_acquire(tenant, 1));
-            if matches!(share, Some(None)) {
-                return Ok(request.into_response(too_many_requests()));
+            let tenant = principal.who.of();
+            if !app.connections.charge(&request, tenant) {
+                return Ok(request.into_response(share_exceeded()));
             }
             request.extensions_mut().insert(principal);
-            let response = next.call(request).await?;
-            let app = response.request().app_data::<web::Data<App>>();
+            let mut response = next.call(request).await?;
+            if let Some(tenant) = tenant {
+                app.connections.limit_keep_alive(tenant, response.response_mut());
+            }
             if response.status() == StatusCode::NOT_FOUND
                 && stale_catalog::names_catalog_item(response.request().path())
-                && app.is_some_and(|app| !app.backend.caught_up())
+                && !app.backend.caught_up()
             {
                 return Ok(response.into_response(stale_catalog::not_current().error_response()));
             }
@@ -143,17 +149,6 @@ pub async fn authenticate(
         }
         Err(problem) => Ok(request.into_response(problem.error_response())),
     }
-}
-
-/// Closes the connection, which frees it for other tenants.
-fn too_many_requests() -> actix_web::HttpResponse {
-    let exceeded = cluster::quota::ShareExceeded("this node's concurrent HTTP requests");
-    let detail = format!("{exceeded}; nothing was done, try again in a moment");
-    let mut response = Problem::new(Kind::Overloaded, detail).error_response();
-    response
-        .head_mut()
-        .set_connection_type(actix_web::http::ConnectionType::Close);
-    response
 }
 
 /// Stands before each handler: 403 unless whoever asks has what the route needs.

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use super::auth::{JoinBearer, Principal, Who};
 use super::config::HttpConfig;
+use super::connection_share::ConnectionShares;
 use super::events::LiveEdge;
 use super::live::Live;
 use super::problem::{Ask, Kind, Problem};
@@ -55,8 +56,7 @@ pub struct App {
     pub events: LiveEdge,
     /// Room for large answers.
     pub answers: Answers,
-    /// Requests in progress of each tenant; each occupies a connection.
-    pub requests: Arc<cluster::quota::TenantPool>,
+    pub connections: ConnectionShares,
     /// By which people sign in at the console.
     pub links: Links,
     /// Worries.
@@ -276,7 +276,7 @@ impl Context {
         let shards = u16::try_from(self.app.shard_count().await).unwrap_or(1).max(1);
         let patience = PASS_PATIENCE.min(self.left());
         let gate = self.app.config.gates.of(device.shard(shards));
-        gate.pass(patience).await.ok_or_else(|| {
+        gate.pass(device.tenant, patience).await.ok_or_else(|| {
             let what = "telemetry of this shard".to_owned();
             Problem::of_call(CallError::Overloaded { what }, Ask::Write)
         })

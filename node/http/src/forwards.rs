@@ -9,7 +9,7 @@ use actors::id::ShardId;
 use actors::time::Timestamp;
 use cluster::api::{FeedCursor, FeedFrom, FeedGroup, FeedPart};
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
-use cluster::quota::{ShareExceeded, SharedLimit};
+use cluster::quota::{Resource, ShareExceeded, SharedLimit};
 use futures::future::try_join_all;
 use node_base::access::permission::Permission;
 use node_base::route::{self, Begin, Note, Route, Told, NAME_CHARS_MAX, ROUTES_MAX};
@@ -173,7 +173,8 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
     }
     let tenants = context.app.backend.tenants().borrow().clone();
     let usage = definitions.all(DefinitionKind::Route).map(|(key, _)| (key.0, 1));
-    if former.is_none() && !SharedLimit::new(ROUTES_MAX as u64).admits(&tenants, (context.tenant, 1), usage) {
+    let limit = SharedLimit::new(ROUTES_MAX as u64);
+    if former.is_none() && !limit.admit(Resource::Routes, &tenants, (context.tenant, 1), usage) {
         let detail = format!("{}; remove some", ShareExceeded("the cluster's routes"));
         return Err(Problem::new(Kind::ClusterConflict, detail));
     }

@@ -15,6 +15,7 @@ mod body;
 mod cluster;
 pub mod config;
 mod configurations;
+mod connection_share;
 mod console;
 mod context;
 mod copies;

@@ -16,7 +16,7 @@ use actix_web::{HttpMessage as _, ResponseError as _};
 use actors::id::TenantId;
 use actors::ports::CallError;
 use cluster::catalog::Tenants;
-use cluster::quota::{TenantPermit, TenantPool};
+use cluster::quota::{Resource, TenantPermit, TenantPool};
 use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};
 
 use super::auth::Principal;
@@ -51,7 +51,7 @@ impl Answers {
     pub fn new(bytes_max: usize, tenants: watch::Receiver<Arc<Tenants>>) -> Self {
         Self {
             units: Arc::new(Semaphore::new(bytes_max / UNIT_BYTES)),
-            shares: TenantPool::new(bytes_max, tenants),
+            shares: TenantPool::new(Resource::HttpResponseBytes, bytes_max, tenants),
         }
     }
 

@@ -17,6 +17,7 @@ use node_live::source::Source;
 
 use super::cluster::worries;
 use super::config::HttpConfig;
+use super::connection_share::ConnectionShares;
 use super::context::App;
 use super::events::LiveEdge;
 use super::live::Live;
@@ -64,7 +65,7 @@ pub fn serve(
         control: std::sync::OnceLock::new(),
         config: config.clone(),
         answers: Answers::new(config.answer_bytes_max, backend.tenants()),
-        requests: cluster::quota::TenantPool::new(config.connections_max, backend.tenants()),
+        connections: ConnectionShares::new(config.connections_max, backend.tenants()),
         backend,
         events,
         metrics,

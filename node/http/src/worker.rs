@@ -22,6 +22,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::config::HttpConfig;
+use super::connection_share::ConnectionPermit;
 use super::context::App;
 use super::head::Timed;
 use super::rewound::Rewound;
@@ -187,6 +188,7 @@ impl Http {
             .client_disconnect_timeout(DISCONNECT_TIMEOUT)
             .on_connect_ext(|timed: &Timed<T>, connection| {
                 connection.insert(timed.heads());
+                connection.insert(ConnectionPermit::default());
                 connection.insert(Encrypted(T::ENCRYPTED));
                 let chain = timed.stream().chain();
                 if !chain.is_empty() {

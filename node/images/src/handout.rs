@@ -9,7 +9,7 @@ use actors::time::Timestamp;
 use bytes::Bytes;
 use cluster::catalog::{Images, Tenants};
 use cluster::images::{ImageStore, UPLOADS_MAX};
-use cluster::quota::{TenantPermit, TenantPool};
+use cluster::quota::{Resource, TenantPermit, TenantPool};
 use cluster::Cluster;
 use node_base::config::Artifacts;
 use node_base::jobs::{Linked, Mistake};
@@ -92,8 +92,8 @@ impl Handout {
         Arc::new(Self {
             pace: Pace::new(settings.bytes_per_sec),
             places: Arc::new(Semaphore::new(settings.downloads_max)),
-            download_shares: TenantPool::new(settings.downloads_max, parts.tenants.clone()),
-            upload_shares: TenantPool::new(UPLOADS_MAX, parts.tenants.clone()),
+            download_shares: TenantPool::new(Resource::ImageDownloads, settings.downloads_max, parts.tenants.clone()),
+            upload_shares: TenantPool::new(Resource::ImageUploads, UPLOADS_MAX, parts.tenants.clone()),
             bytes_max: AtomicU64::new(settings.bytes_max),
             url: RwLock::new(settings.url.clone()),
             parts,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use cluster::config::FeedLimits;
-use cluster::quota::SlotPool;
+use cluster::quota::{Resource, SlotPool};
 use node_base::audit::Desk;
 use node_base::backend::Backend;
 use node_base::observe::metrics::names;
@@ -83,8 +83,8 @@ impl KafkaServer {
                 groups: Groups::new(backend.clone()),
                 door: config.door.clone(),
                 desk: config.desk.clone(),
-                answers: SlotPool::new(ANSWERS_MAX, backend.tenants()),
-                connections: SlotPool::new(CONNECTIONS_MAX, backend.tenants()),
+                answers: SlotPool::new(Resource::KafkaFetchSlots, ANSWERS_MAX, backend.tenants()),
+                connections: SlotPool::new(Resource::ConsumerConnections, CONNECTIONS_MAX, backend.tenants()),
                 backend,
                 config,
             });

@@ -10,7 +10,7 @@ use std::time::Duration;
 use actix::{Actor, AsyncContext as _, Context, Handler, Message, MessageResult, SpawnHandle, WrapFuture as _};
 use actors::id::ShardId;
 use cluster::api::Interest;
-use cluster::quota::SharedLimit;
+use cluster::quota::{Resource, SharedLimit};
 use metrics::{counter, gauge};
 use node_base::observe::metrics::names::{LIVE_EVENTS, LIVE_MISSED, LIVE_SUBSCRIBERS};
 use tokio::sync::{oneshot, watch};
@@ -217,7 +217,8 @@ impl Handler<Subscribe> for Hub {
         }
         let (tenant, limit) = (filter.tenant(), SharedLimit::new(self.limits.subscribers_max as u64));
         let owners = || self.subscribers.iter().map(|subscriber| subscriber.filter.tenant());
-        if !limit.admits(
+        if !limit.admit(
+            Resource::EventSubscribers,
             &self.source.current_tenants(),
             (tenant, 1),
             owners().map(|owner| (owner, 1)),

@@ -299,7 +299,8 @@ async fn open(
         model: identity.model,
     };
     let key = DeviceKey::new(tenant, identity.device);
-    let Some(_place) = shared.handshakes.hold() else {
+    let share = shared.handshake_shares.try_acquire(tenant, 1);
+    let Some(_place) = share.zip(shared.handshakes.hold()) else {
         return Err(NoEntry::Busy.into());
     };
     let QuotaGrant { slot, takes_over } = QuotaGrant::request(shared, &key).await?;

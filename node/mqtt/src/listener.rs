@@ -253,7 +253,7 @@ impl Gateway {
     /// over a lowered bound stays until it is done.
     pub fn set_bounds(&self, connections_max: usize, in_flight_bytes_max: usize) {
         self.shared.connections.set_max(connections_max);
-        self.shared.in_flight_bytes.set_max(in_flight_bytes_max);
+        self.shared.in_flight_bytes.set_limit(in_flight_bytes_max);
     }
 
     /// Every connection answers what it received, says "use another server", and closes; at
@@ -569,6 +569,7 @@ async fn watch_leaders(shared: Arc<Shared>) {
 async fn watch_load(shared: Arc<Shared>) {
     while shared.stopping() != Some(Stop::ShuttingDown) {
         metrics::load(shared.gates.waiting(), shared.buffered.load(Ordering::Relaxed));
+        shared.report_share_refusals();
         tokio::time::sleep(LOAD_POLL).await;
     }
 }

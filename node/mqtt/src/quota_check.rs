@@ -3,7 +3,7 @@
 use actors::device::{Answer, Command};
 use actors::id::{DeviceKey, TenantId};
 use actors::ports::Reply;
-use cluster::quota::{ConnectionSlot, Counted, SharedLimit};
+use cluster::quota::{ConnectionSlot, Counted, Resource, SharedLimit};
 
 use super::port::ask;
 use super::reasons::NoEntry;
@@ -67,5 +67,6 @@ fn is_within_share(shared: &Shared, tenant: TenantId) -> bool {
         return true;
     }
     let tenants = shared.devices.tenants().borrow().clone();
-    limit.admits(&tenants, (tenant, 0), shared.devices.local_connections())
+    let usage = shared.devices.local_connections();
+    limit.admit(Resource::DeviceConnections, &tenants, (tenant, 0), usage)
 }

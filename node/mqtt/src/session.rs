@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use actors::budget::TenantBudget;
 use actors::device::CloseCause;
 use actors::id::{DeviceKey, ShardId};
 use cluster::quota::messages_in;
@@ -25,7 +26,9 @@ pub(super) struct SessionGuard {
     pub(super) generation: u64,
     pub(super) mailbox: Arc<Mailbox>,
     cause: Option<CloseCause>,
-    /// Of the node's budget.
+    /// The tenant's part of the node's bytes in flight.
+    budget: Arc<TenantBudget>,
+    /// Of that budget.
     bytes: usize,
     /// Bytes in this connection's own buffers.
     pub(super) buffered: Buffered,
@@ -53,6 +56,7 @@ impl SessionGuard {
             generation,
             mailbox,
             cause: Some(CloseCause::Abrupt),
+            budget: shared.in_flight_budget(key.tenant),
             bytes: 0,
             buffered: Buffered::new(shared),
             reserved: 0,
@@ -100,6 +104,11 @@ impl SessionGuard {
         self.shared.gates.of(self.shard)
     }
 
+    fn acquire(&self, bytes: usize) -> bool {
+        let enabled_tenants = self.shared.policy.enabled_tenants();
+        self.budget.try_acquire(bytes, enabled_tenants).is_ok()
+    }
+
     /// Takes a place at the gate and bytes of the node's budget for a command.
     pub(super) fn take(&mut self, bytes: usize) -> Room {
         if self.granted > 0 {
@@ -107,7 +116,7 @@ impl SessionGuard {
         } else if !self.gate().enter() {
             return Room::Queue;
         }
-        if !self.shared.in_flight_bytes.take(bytes) {
+        if !self.acquire(bytes) {
             self.gate().leave(1);
             return Room::None;
         }
@@ -122,7 +131,7 @@ impl SessionGuard {
             return;
         }
         self.bytes -= bytes;
-        self.shared.in_flight_bytes.give_back(bytes);
+        self.budget.release(bytes);
         self.inside -= 1;
         self.answered.0 += 1;
         self.answered.1 += latency;
@@ -131,7 +140,7 @@ impl SessionGuard {
 
     /// Takes from the node's budget for something on its way down; says whether there was room.
     pub(super) fn hold(&mut self, bytes: usize) -> bool {
-        let held = self.shared.in_flight_bytes.take(bytes);
+        let held = self.acquire(bytes);
         if held {
             self.bytes += bytes;
         }
@@ -141,21 +150,21 @@ impl SessionGuard {
     /// As [`Self::hold`], for something that may turn out smaller. No single one takes more than
     /// half of the budget, or it might never get it; says how much it took.
     pub(super) fn hold_up_to(&mut self, bytes: usize) -> Option<usize> {
-        let bytes = bytes.min(self.shared.in_flight_bytes.max() / 2);
+        let bytes = bytes.min(self.shared.in_flight_bytes.limit() / 2);
         self.hold(bytes).then_some(bytes)
     }
 
     /// Undoes [`Self::hold`].
     pub(super) fn release(&mut self, bytes: usize) {
         self.bytes -= bytes;
-        self.shared.in_flight_bytes.give_back(bytes);
+        self.budget.release(bytes);
     }
 
     /// Stands in the gate's queue from now on, if it does not yet.
     pub(super) fn queue(&mut self) {
         if !self.queued {
             self.queued = true;
-            self.gate().wait(self.mailbox.clone());
+            self.gate().wait(self.key.tenant, self.mailbox.clone());
         }
     }
 
@@ -196,13 +205,13 @@ pub(super) enum Room {
     Taken,
     /// The shard has enough on its way; wait for a turn.
     Queue,
-    /// The node holds as many bytes as it may.
+    /// The node, or the tenant, holds as many bytes as it may.
     None,
 }
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
-        self.shared.in_flight_bytes.give_back(self.bytes);
+        self.budget.release(self.bytes);
         self.shared.buffered.fetch_sub(self.reserved, Ordering::Relaxed);
         // A child's session may end while its gateway's connection goes on.
         let unseen = if self.is_child { 0 } else { self.mailbox.close() };

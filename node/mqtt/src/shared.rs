@@ -1,10 +1,13 @@
 //! What all connections of one gateway share.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use actors::budget::{SharedBudget, TenantBudget};
+use actors::id::TenantId;
 use actors::shell::LivePolicy;
-use cluster::quota::SlotPool;
+use cluster::quota::{Resource, SlotPool, TenantPool};
 use node_base::audit::Desk;
 use node_base::gate::Gates;
 use node_base::identity::Authenticator;
@@ -35,7 +38,9 @@ pub struct Shared {
     /// Whose pages may open a WebSocket, beside those of this machine.
     pub ws_origins: Vec<String>,
     /// Payload bytes in flight over all connections.
-    pub in_flight_bytes: Budget,
+    pub in_flight_bytes: Arc<SharedBudget>,
+    /// Each tenant's part of them. A session looks its tenant up once.
+    tenant_bytes: Mutex<BTreeMap<TenantId, Arc<TenantBudget>>>,
     /// Bytes that connections buffer; see [`super::buffered::Buffered`].
     pub buffered: AtomicUsize,
     /// What is let through to each shard.
@@ -48,6 +53,7 @@ pub struct Shared {
     pub connections: Budget,
     /// Clients whose CONNECT is being decided.
     pub handshakes: Budget,
+    pub handshake_shares: Arc<TenantPool>,
     /// Clients that are being told that there is no room.
     pub turning_away: Budget,
     /// Ends of sessions that are not committed yet.
@@ -66,14 +72,16 @@ impl Shared {
         (gates, desk, images): (Arc<Gates>, Arc<Desk>, Option<Arc<Handout>>),
     ) -> Self {
         Self {
-            in_flight_bytes: Budget::new(limits.node_in_flight_bytes_max),
+            in_flight_bytes: SharedBudget::new(limits.node_in_flight_bytes_max),
+            tenant_bytes: Mutex::default(),
             buffered: AtomicUsize::new(0),
             gates,
             desk,
             door,
-            readers: SlotPool::new(READERS_MAX, devices.tenants()),
+            readers: SlotPool::new(Resource::ConsumerConnections, READERS_MAX, devices.tenants()),
             connections: Budget::new(limits.connections_max),
             handshakes: Budget::new(limits.handshakes_max),
+            handshake_shares: TenantPool::new(Resource::PendingConnects, limits.handshakes_max, devices.tenants()),
             turning_away: Budget::new(limits.turning_away_max),
             closes: Budget::new(limits.closes_max),
             stopping: OnceLock::new(),
@@ -86,6 +94,23 @@ impl Shared {
             registry,
             amqp: OnceLock::new(),
             ws_origins,
+        }
+    }
+
+    /// The tenant's part of [`Self::in_flight_bytes`].
+    pub fn in_flight_budget(&self, tenant: TenantId) -> Arc<TenantBudget> {
+        let mut budgets = self.tenant_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let create = || TenantBudget::new(&self.in_flight_bytes);
+        budgets.entry(tenant).or_insert_with(create).clone()
+    }
+
+    /// Adds the refusals by those budgets since the last call to the metric.
+    pub fn report_share_refusals(&self) {
+        let budgets = self.tenant_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        for (tenant, budget) in budgets.iter() {
+            if let Some(count) = budget.take_refusals() {
+                Resource::InflightBytes.count_refusals(&self.devices.tenants().borrow(), *tenant, count);
+            }
         }
     }
 

@@ -77,6 +77,40 @@ fn a_disabled_tenant_is_out_at_once_and_comes_back_when_it_may() {
     });
 }
 
+#[test]
+fn a_tenant_that_fills_the_bytes_in_flight_leaves_the_reservation_of_another() {
+    // Eight publishes of 1,000 bytes, with their overhead.
+    let limits = Limits {
+        node_in_flight_bytes_max: 8_000,
+        ..Limits::default()
+    };
+    with_gateway(limits, |bench| async move {
+        let body = "x".repeat(488);
+        bench.fake.tenant("acme", true);
+        bench.policy.set_enabled_tenants(2);
+        let (mut busy, _) = native(&bench, "lamp", "lamp@acme").await;
+        let mut quiet = Client5::connected(&bench, "desk").await;
+        bench.fake.hold();
+        for packet_id in 1..=8 {
+            busy.publish(packet_id, "devices/lamp/telemetry", &body).await;
+        }
+        // Answered after the publishes before it were admitted or queued.
+        busy.send(v5::Packet::PingRequest).await;
+        assert!(matches!(busy.next().await, Some(v5::Packet::PingResponse)));
+        eventually("its share is in flight", || bench.fake.held() >= 6).await;
+        assert_eq!(bench.fake.held(), 6);
+        for packet_id in 1..=2 {
+            quiet.publish(packet_id, "devices/desk/telemetry", &body).await;
+        }
+        eventually("the other tenant is admitted", || bench.fake.held() == 8).await;
+        bench.fake.release();
+        for _ in 0..8 {
+            assert_eq!(busy.puback().await.reason_code, v5::PublishAckReason::Success);
+        }
+        assert_eq!(quiet.puback().await.reason_code, v5::PublishAckReason::Success);
+    });
+}
+
 /// `no` is told of CONNECTs that name a tenant, a host and an id scope which this node does not know.
 async fn strangers_are_told(bench: &Bench, no: (v5::ConnectAckReason, v3::ConnectAckReason)) {
     let (_, told) = native(bench, "lamp", "lamp@nobody").await;

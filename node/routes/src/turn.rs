@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actors::id::TenantId;
 use cluster::catalog::Tenants;
-use cluster::quota::{TenantPermit, TenantPool};
+use cluster::quota::{Resource, TenantPermit, TenantPool};
 use tokio::sync::{watch, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep_until, Instant};
 
@@ -31,7 +31,7 @@ impl Room {
     pub fn new(tenants: &watch::Receiver<Arc<Tenants>>) -> Self {
         let slots = |limit| Slots {
             all: Arc::new(Semaphore::new(limit)),
-            shares: TenantPool::new(limit, tenants.clone()),
+            shares: TenantPool::new(Resource::RouteBatches, limit, tenants.clone()),
         };
         Self {
             batches: slots(BATCHES_MAX),

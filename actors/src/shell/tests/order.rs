@@ -172,6 +172,30 @@ async fn full_shard_is_refused_until_answers_leave() {
     .await;
 }
 
+#[tokio::test]
+async fn a_tenant_that_fills_the_queue_leaves_the_reservation_of_another() {
+    on_one_thread(async {
+        let mut f = Fixture::new(HostLimits {
+            queue_max: 8,
+            ..HostLimits::default()
+        });
+        f.policy.set_enabled_tenants(2);
+        f.ledger.set_mode(Mode::Held);
+        (0..8).for_each(|number| f.send("busy", &format!("d{number}"), register()));
+        for device in ["a", "b"] {
+            f.send_to("quiet", DeviceKey::new(TenantId(7), key(device).device), register());
+        }
+        f.pending(8).await;
+        assert_eq!(f.labels(), ["busy", "busy"]);
+        assert!(matches!(f.outcome("busy"), Some(Err(CallError::Overloaded { what })) if what.contains("share")));
+        assert_eq!(f.host.take_share_refusals(), [(TenantId::DEFAULT, 2)]);
+        f.ledger.commit_all();
+        assert!(f.outcome("quiet").unwrap().is_ok());
+        assert_eq!(f.host.counts().outstanding, 0);
+    })
+    .await;
+}
+
 /// A state that cannot be read is the host's failure, and never an empty device.
 #[tokio::test]
 async fn unreadable_state_stops_the_host() {

@@ -27,6 +27,7 @@ fn env(group: &Group, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sender<bo
         memory_pressure: Arc::default(),
         memory_full: Arc::default(),
         role_changed: Arc::new(|_, _| {}),
+        share_refused: Arc::new(|_, _| {}),
         fatal: Arc::new(|reason| panic!("{reason}")),
         stop: stopped,
     };

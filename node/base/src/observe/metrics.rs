@@ -202,6 +202,8 @@ metrics_table! {
         "What a tenant with that quota uses of it, on all nodes together, as this node heard last.";
     TENANT_REFUSALS Counter "holdfast_tenant_refusals_total" ["tenant", "quota"] "refusals"
         "What this node refused, or let wait, because of the quota.";
+    TENANT_SHARE_REFUSALS Counter "holdfast_tenant_share_refusals_total" ["tenant", "resource"] "refusals"
+        "Attempts that this node refused or delayed because the tenant had used its share of a common limit.";
     AUDIT_NOTES Counter "holdfast_audit_notes_total" ["kind"] "notes"
         "What this node noted for the audit log beside the changes that commands record: refused, or changed (at this very node).";
     AUDIT_UNTOLD Counter "holdfast_audit_untold_total" ["kind"] "notes"

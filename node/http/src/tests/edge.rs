@@ -88,7 +88,7 @@ async fn metrics_and_description_need_a_token_from_other_machines() {
         backend: std::sync::Arc::new(super::fake::Fake::default()),
         metrics,
         answers: crate::room::Answers::new(1 << 24, tenants.clone()),
-        requests: cluster::quota::TenantPool::new(16, tenants),
+        connections: crate::connection_share::ConnectionShares::new(16, tenants),
         events: crate::events::LiveEdge::start(std::sync::Arc::new(super::fake::Fake::default()), 1),
         links: Links::default(),
         since: Since::default(),

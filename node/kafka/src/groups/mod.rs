@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use actors::id::TenantId;
 use cluster::api::{FeedGroupKey, GROUP_NAME_BYTES_MAX};
-use cluster::quota::SharedLimit;
+use cluster::quota::{Resource, SharedLimit};
 use node_base::backend::Backend;
 use tokio::sync::{oneshot, Notify};
 use tokio::time::Instant;
@@ -92,7 +92,7 @@ impl Groups {
             let tenants = self.backend.tenants().borrow().clone();
             let usage = groups.keys().map(|other| (other.tenant, 1));
             let limit = SharedLimit::new(GROUPS_MAX as u64);
-            if groups.len() >= GROUPS_MAX || !limit.admits(&tenants, (key.tenant, 1), usage) {
+            if groups.len() >= GROUPS_MAX || !limit.admit(Resource::KafkaGroups, &tenants, (key.tenant, 1), usage) {
                 return Err(Code::GroupMaxSizeReached);
             }
         }

@@ -29,6 +29,7 @@ pub const PATIENCE: Duration = Duration::from_secs(20);
 pub struct Bench {
     pub gateway: Gateway,
     pub fake: Arc<Fake>,
+    pub policy: LivePolicy,
 }
 
 /// Runs a test against a gateway on two arbiters.
@@ -46,13 +47,14 @@ pub fn with_images<F: Future<Output = ()>>(
         let registry = Registry::new();
         let fake = Fake::new(registry.clone());
         let arbiters: Vec<_> = (0..2).map(|_| actix_rt::Arbiter::new()).collect();
+        let policy = LivePolicy::default();
         let config = GatewayConfig {
             tls: None,
             listen_ws: Some("127.0.0.1:0".parse().expect("an address")),
             ws_origins: Vec::new(),
             listen: ([127, 0, 0, 1], 0).into(),
             limits,
-            policy: LivePolicy::default(),
+            policy: policy.clone(),
             registrar: None,
             images,
             authenticator: Authenticator {
@@ -70,7 +72,7 @@ pub fn with_images<F: Future<Output = ()>>(
         };
         let handles = arbiters.iter().map(actix_rt::Arbiter::handle).collect();
         let gateway = Gateway::start(config, fake.clone(), handles).unwrap();
-        test(Bench { gateway, fake }).await;
+        test(Bench { gateway, fake, policy }).await;
         for arbiter in &arbiters {
             arbiter.stop();
         }

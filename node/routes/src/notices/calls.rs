@@ -12,7 +12,7 @@ use actors::id::DeviceKey;
 use actors::ports::Reply;
 use actors::rules::{RuleAsk, Settled, Way};
 use cluster::api::MethodError;
-use cluster::quota::TenantPool;
+use cluster::quota::{Resource, TenantPool};
 use node_base::backend::Backend;
 use node_base::observe::metrics::names;
 use tokio::sync::Semaphore;
@@ -46,7 +46,8 @@ impl Default for Calls {
 impl Calls {
     /// Unless it has begun before, or there is no room: it is owed still at the next look.
     pub fn begin(self: &Rc<Self>, backend: &Arc<dyn Backend>, due: Due, wanted: Way) {
-        let pools = || [HELD_MAX, AT_ONCE].map(|limit| TenantPool::new(limit, backend.tenants()));
+        let pools =
+            || [HELD_MAX, AT_ONCE].map(|limit| TenantPool::new(Resource::RuleMethodCalls, limit, backend.tenants()));
         let [held_shares, turn_shares] = self.shares.get_or_init(pools).clone();
         let Some(held_share) = held_shares.try_acquire(due.device.tenant, 1) else {
             return;
