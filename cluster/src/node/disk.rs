@@ -267,6 +267,7 @@ fn open_log(
         skip_vote_fsync: config.unsafe_skip_vote_fsync,
         has_space: has_space.clone(),
         faults: opening.faults.clone(),
+        probe_interval: Some(super::stall::PROBE_INTERVAL),
     };
     let damage_handler = damage_handler.clone();
     let failed = move |fatal: Fatal| match fatal.kind {

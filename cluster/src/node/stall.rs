@@ -6,6 +6,8 @@ use std::time::Duration;
 
 /// A write, an fsync or a worker thread that takes this long has stalled.
 pub const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// An idle log is written and synced this often, so that a hung disk is found before a client needs it.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// A stalled disk has recovered once no write was older than this …
 const RECOVERED_BELOW: Duration = Duration::from_secs(1);
 /// … for this long, so that leaderships do not return between two stalls.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{mpsc, Arc, Barrier, Mutex};
+use std::time::Duration;
 
 use cluster::fatal::{Fatal, FatalKind};
 use cluster::storage::fault::DiskFaults;
@@ -101,6 +102,35 @@ fn operations_that_wait_for_a_slow_sync_share_the_next_one() {
     }
     let counters = log.counters();
     assert_eq!((counters.fsyncs, counters.ops), (2, 201));
+}
+
+#[test]
+fn an_idle_log_probes_the_disk_without_changing_its_file() {
+    let dir = tempfile::tempdir().unwrap();
+    write(&open(dir.path()), append(A, 1, &["a"])).unwrap();
+    let segment = || std::fs::read(dir.path().join("00000001.log")).unwrap();
+    let before = segment();
+    let disk = Arc::new(Disk::default());
+    let (reached, go_on) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
+    *disk.gate.lock().unwrap() = Some((reached.clone(), go_on.clone()));
+    let options = LogOptions {
+        faults: Some(disk.clone()),
+        probe_interval: Some(Duration::from_millis(5)),
+        ..LogOptions::default()
+    };
+    let (failed, failures) = mpsc::channel();
+    let on_fatal = Box::new(move |fatal: Fatal| failed.send(fatal.to_string()).unwrap());
+    let log = SegmentLog::open(dir.path(), options, on_fatal).unwrap();
+    reached.wait();
+    let age = log.unsynced_age();
+    go_on.wait();
+    assert!(age > Duration::ZERO, "the hung probe is visible");
+    assert_eq!((segment(), log.counters().fsyncs), (before, 0));
+    write(&log, append(A, 2, &["b"])).unwrap();
+
+    *disk.fail_sync.lock().unwrap() = true;
+    let failure = failures.recv_timeout(Duration::from_secs(60)).unwrap();
+    assert!(failure.contains("medium error"), "{failure}");
 }
 
 #[test]

@@ -40,6 +40,8 @@ pub struct LogOptions {
     pub skip_vote_fsync: bool,
     pub faults: Option<Arc<dyn DiskFaults>>,
     pub has_space: HasSpace,
+    /// Idle time after which the writer probes the disk, so that a hung disk shows in [`LogStore::unsynced_age`].
+    pub probe_interval: Option<Duration>,
 }
 
 impl Default for LogOptions {
@@ -51,6 +53,7 @@ impl Default for LogOptions {
             skip_vote_fsync: false,
             faults: None,
             has_space: disk_space::unwatched(),
+            probe_interval: None,
         }
     }
 }
@@ -119,6 +122,7 @@ fn writer(dir: &Path, options: &LogOptions, found: Recovered, fatal: OnFailed) -
         fatal: fatal.into(),
         faults: options.faults.clone(),
         has_space: options.has_space.clone(),
+        probe_interval: options.probe_interval,
         skip_fsync: options.skip_fsync,
         skip_vote_fsync: options.skip_vote_fsync,
         salt: options.salt,

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::thread::ThreadId;
+use std::time::Duration;
 
 use actors::id::ShardId;
 use tokio::time::Instant;
@@ -133,15 +134,25 @@ impl Queue {
     }
 
     /// The next operations to write together, waiting until there are some; `None` once the store
-    /// is closed and everything was taken.
-    pub fn take(&self) -> Option<Vec<Item>> {
+    /// is closed and everything was taken. An empty batch means that `idle_timeout` has passed.
+    pub fn take(&self, idle_timeout: Option<Duration>) -> Option<Vec<Item>> {
         self.writer.get_or_init(|| std::thread::current().id());
         let mut state = self.lock();
         while state.waiting.is_empty() || !state.due && !state.closing {
             if state.closing {
                 return None;
             }
-            state = self.work.wait(state).expect("nothing panics while it holds the queue");
+            let Some(timeout) = idle_timeout else {
+                state = self.work.wait(state).expect("nothing panics while it holds the queue");
+                continue;
+            };
+            let woken = self.work.wait_timeout(state, timeout);
+            let (guard, wait) = woken.expect("nothing panics while it holds the queue");
+            state = guard;
+            if wait.timed_out() && !state.due && !state.closing {
+                state.writing_since = Some(Instant::now());
+                return Some(Vec::new());
+            }
         }
         let mut batch = Vec::new();
         let mut bytes = 0;

@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::batch::{self, Batch, Change, Mark, Position};
 use super::files::SEGMENT_BYTES;
@@ -33,6 +34,7 @@ pub struct Writer {
     pub fatal: OnFatal,
     pub faults: Option<Arc<dyn DiskFaults>>,
     pub has_space: HasSpace,
+    pub probe_interval: Option<Duration>,
     pub skip_fsync: bool,
     pub skip_vote_fsync: bool,
     pub salt: u32,
@@ -61,8 +63,11 @@ impl Writer {
             fatal: self.fatal.clone(),
         };
         let mut announced = false;
-        while let Some(items) = self.queue.take() {
-            let outcome = self.write_once_there_is_room(&items);
+        while let Some(items) = self.queue.take(self.probe_interval) {
+            let outcome = match items.is_empty() {
+                true => self.probe().map(|()| Written::default()),
+                false => self.write_once_there_is_room(&items),
+            };
             let met = outcome.as_ref().err().map(|error| Fatal::of(WRITE_FAILED, error));
             let failure = self.settle(&items, outcome);
             if let (Some(fatal), false) = (met, announced) {
@@ -79,6 +84,32 @@ impl Writer {
         }
         self.sync_the_rest();
         drop(guard);
+    }
+
+    /// Rewrites the last byte of the log with its own value and syncs it. That reaches the device, which an fsync
+    /// without dirty pages need not, and leaves the file as it was. A failure is final, as for any write.
+    fn probe(&self) -> io::Result<()> {
+        let last = u64::from(self.end.up_to.offset).checked_sub(1);
+        let (Some(file), Some(offset)) = (&self.file, last) else {
+            return Ok(());
+        };
+        let has_failed = self.queue.lock().failed.is_some();
+        let mut byte = [0];
+        // A full disk has its own fitness reason, and the scrub reports unreadable sectors.
+        if has_failed || !(self.has_space)() || file.read_exact_at(&mut byte, offset).is_err() {
+            return Ok(());
+        }
+        let faults = self.faults.as_ref().filter(|faults| faults.acts());
+        let rewrite = || -> io::Result<()> {
+            faults.map_or(Ok(()), |faults| faults.before_write())?;
+            file.write_all_at(&byte, offset)?;
+            faults.map_or(Ok(()), |faults| faults.before_sync())?;
+            file.sync_data().map_err(disk_space::permanent)
+        };
+        match rewrite() {
+            Err(error) if disk_space::is_full(&error) => Ok(()),
+            outcome => outcome,
+        }
     }
 
     /// Hints are written without a sync. Nothing is written any more, so that all there is counts.
