@@ -51,6 +51,8 @@ impl Level {
     pub const RESTORE_PAUSE: Self = Self(2);
     /// Nodes relay messages for two peers whose direct link is down.
     pub const RELAY: Self = Self(2);
+    /// Nodes ask their peers which shard leaders they reach.
+    pub const REACHABLE_LEADERS: Self = Self(2);
     /// Shards purge the tombstones of deleted devices, and keep a version floor for each tenant.
     pub const TOMBSTONE_PURGE: Self = Self(2);
     /// The highest that this program speaks.

@@ -37,6 +37,7 @@ pub enum Reason {
     Leaderless,
     CatalogBehind,
     CatalogUnconfirmed,
+    ShardUnreachable,
     SlowLinks,
     DiskStalled,
     WorkerStalled,
@@ -62,7 +63,7 @@ struct Row {
 }
 
 impl Reason {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
@@ -72,6 +73,7 @@ impl Reason {
         Self::Leaderless,
         Self::CatalogBehind,
         Self::CatalogUnconfirmed,
+        Self::ShardUnreachable,
         Self::SlowLinks,
         Self::DiskStalled,
         Self::WorkerStalled,
@@ -100,6 +102,12 @@ impl Reason {
             Self::CatalogUnconfirmed => (
                 "catalog_unconfirmed",
                 "the node reaches no leader of the catalog",
+                true,
+                Elsewhere,
+            ),
+            Self::ShardUnreachable => (
+                "shard_unreachable",
+                "the node cannot reach the leader of some shards",
                 true,
                 Elsewhere,
             ),

@@ -85,6 +85,33 @@ fn every_node_serves_every_shard_with_a_broken_link() {
     });
 }
 
+/// Only the links 1-2, 2-3 and 3-4 work, so that nodes 1 and 4 are three hops apart.
+#[test]
+fn a_node_that_is_three_hops_from_a_leader_is_not_ready() {
+    let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
+    let cluster = Cluster::start_plan(Plan { nodes: 4, env });
+    for (node, peer) in [(1, 3), (1, 4), (2, 4)] {
+        let lease = json!({ "fault": { "kind": "link.drop", "peer": peer }, "ttl_ms": 600_000 });
+        call(&cluster, node, Method::PUT, &format!("{LEASE}-{peer}"), &lease).unwrap();
+    }
+    let is_cut_off = |node| cluster.counter(node, "holdfast_node_unfit{reason=\"shard_unreachable\"}") == 1.0;
+    // One end may lose the catalog's leader and hand its shards over; the other end then reaches all leaders.
+    let end = eventually("one end reports it", PATIENCE, || {
+        let end = [1, 4].into_iter().find(|node| is_cut_off(*node));
+        let end = end.ok_or(String::new())?;
+        match get(&cluster, end, "/readyz") {
+            Err(problem) if problem.contains("leader of some shards") => Ok(end),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    status_says(&cluster, 2, "no direct or relayed connection to node");
+    assert!(!is_cut_off(2) && !is_cut_off(3));
+    for node in [1, 2] {
+        call(&cluster, node, Method::DELETE, "/api/v1/chaos/leases", &Value::Null).unwrap();
+    }
+    serves(&cluster, end, 8);
+}
+
 #[test]
 fn a_node_with_a_hung_disk_is_not_ready_and_leads_nothing() {
     let cluster = start();

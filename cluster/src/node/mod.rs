@@ -20,6 +20,7 @@ pub mod peers;
 #[cfg(feature = "planted")]
 mod planted;
 mod policy_installer;
+mod reachability;
 pub mod rebalancer;
 pub mod rebuild;
 mod replica_removal;

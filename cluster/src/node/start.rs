@@ -25,6 +25,7 @@ use super::leader_balancer::LeaderBalancer;
 use super::levels::Levels;
 use super::peers::{PeerHandler, Peers};
 use super::policy_installer::PolicyInstaller;
+use super::reachability::ReachabilityMonitor;
 use super::rebalancer::Rebalancer;
 use super::replicas::{run_on, Replicas};
 use super::scrub::Scrub;
@@ -410,6 +411,12 @@ pub async fn start(
             turn: AtomicUsize::new(0),
         });
         tasks.push(kept!("images", image_keeper));
+        let reachability = Arc::new(ReachabilityMonitor {
+            peers: peers.clone(),
+            asking: asking.clone(),
+            catalog: catalog.clone(),
+        });
+        tasks.push(kept!("reachability", reachability));
     }
     let keeping = Arc::new(Keeping {
         clock: time.clone(),

@@ -1,5 +1,7 @@
 //! Questions about a node as a whole, and what an operator asks it to do.
 
+use std::collections::BTreeSet;
+
 use actors::id::{NodeId, ShardId};
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
@@ -9,6 +11,20 @@ use crate::api::{Doors, ScrubReport, ShardStatus};
 use crate::figures::Figures;
 use crate::quota::NodeUse;
 use crate::raft::group::Group;
+
+/// The shard leaders that this node is connected to. Sent from [`actors::level::Level::REACHABLE_LEADERS`] on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReachableLeaders;
+
+impl Request for ReachableLeaders {
+    type Answer = BTreeSet<NodeId>;
+
+    async fn answer(self, service: &Service) -> Result<BTreeSet<NodeId>, CallError> {
+        let transport = service.router.transport();
+        let is_connected = |leader: &NodeId| transport.is_some_and(|transport| transport.boot_of(*leader).is_some());
+        Ok(service.router.shard_leaders().filter(is_connected).collect())
+    }
+}
 
 /// What this node knows of itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -24,7 +24,7 @@ use super::feed::{GroupsTold, ListGroups, MoveGroup, ReadFeed};
 use super::groups::SumGroups;
 use super::images::{HeldImages, ImagePiece, ReadImage};
 use super::jobs::{ListShares, LowestPlaces, Places, TallyForDriver, TallyJobs};
-use super::node::{Flush, LookBack, NodeReport, Report, Scrub, TellDoors, Used};
+use super::node::{Flush, LookBack, NodeReport, ReachableLeaders, Report, Scrub, TellDoors, Used};
 use super::replicas::{Acked, AckedBy, DigestAt, MarkDigest, Memberships, SendState, TakeStep};
 use super::unevaluated::CountUnevaluated;
 use super::{Request, Service};
@@ -115,6 +115,7 @@ requests! {
     SetDeliveryError,
     ListDeliveryErrors,
     CountUnevaluated,
+    ReachableLeaders,
 }
 
 one_of! {

@@ -164,6 +164,13 @@ impl Router {
         shards.iter().all(|known| known.leader().is_some())
     }
 
+    /// The leader of each shard that is known to have one.
+    pub fn shard_leaders(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.leads[..usize::from(self.shards)]
+            .iter()
+            .filter_map(KnownLead::leader)
+    }
+
     /// Whether the leader of any shard is known and `reached`.
     pub fn reaches_any(&self, reached: impl Fn(ShardId, NodeId) -> bool) -> bool {
         let mut shards = (0..self.shards).map(ShardId);

@@ -1,0 +1,72 @@
+//! Reports shard leaders that peers reach and this node does not, not even through a relay (`docs/adr/0071`).
+//!
+//! The node cannot tell that alone: a leader that it does not hear may be down for all, and a new leader cannot
+//! announce itself to it. So it asks its peers, but only while a member is silent.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::id::NodeId;
+use actors::level::Level;
+use actors::shell::supervisor::{StopSignal, TaskError};
+use futures::future::join_all;
+use tokio::sync::watch;
+
+use super::peers::Peers;
+use crate::catalog::Catalog;
+use crate::fitness::Reason;
+use crate::requests::node::ReachableLeaders;
+use crate::requests::Asking;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Consecutive rounds before the node reports it: longer than a failover or the search for a relay.
+const ROUNDS_MIN: u32 = 5;
+
+pub struct ReachabilityMonitor {
+    pub peers: Arc<Peers>,
+    pub asking: Arc<Asking>,
+    pub catalog: watch::Receiver<Arc<Catalog>>,
+}
+
+impl ReachabilityMonitor {
+    /// # Errors
+    /// Never; the signature is that of a supervised task.
+    pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
+        let mut rounds = 0_u32;
+        loop {
+            let round = async {
+                crate::grid::sleep(INTERVAL).await;
+                self.unreachable_leaders().await
+            };
+            let leaders = tokio::select! {
+                () = stop.stopped() => return Ok(()),
+                leaders = round => leaders,
+            };
+            rounds = if leaders.is_empty() {
+                0
+            } else {
+                rounds.saturating_add(1)
+            };
+            let detail = (rounds >= ROUNDS_MIN).then(|| {
+                let nodes: Vec<String> = leaders.iter().map(ToString::to_string).collect();
+                format!("no direct or relayed connection to node {}", nodes.join(", "))
+            });
+            self.peers.fitness.note(Reason::ShardUnreachable, detail);
+        }
+    }
+
+    async fn unreachable_leaders(&self) -> BTreeSet<NodeId> {
+        let peers = &self.peers;
+        let catalog = self.catalog.borrow().clone();
+        let is_silent = |node: &NodeId| !peers.is_connected(*node) && !peers.is_gone(*node);
+        let has_silent_member = catalog.members().any(|(node, _)| is_silent(&node));
+        if !has_silent_member || peers.router.level.get() < Level::REACHABLE_LEADERS {
+            return BTreeSet::new();
+        }
+        let query = |peer| self.asking.node(peer, ReachableLeaders, PEER_TIMEOUT);
+        let answers = join_all(peers.connected().into_iter().map(query)).await;
+        answers.into_iter().flatten().flatten().filter(is_silent).collect()
+    }
+}
