@@ -121,6 +121,11 @@ impl Freshness {
         self.is_confirmed_within(LEASE)
     }
 
+    /// Time since the last confirmation, or since the start if there was none. Later changes may be missing here.
+    pub fn age(&self) -> Duration {
+        self.confirmed.borrow().unwrap_or(self.started).elapsed()
+    }
+
     pub fn is_overdue(&self) -> bool {
         !self.is_confirmed_within(OVERDUE)
     }

@@ -33,6 +33,17 @@ groups:
           description: The others have its shards and should have its devices. Another failure may stop shards.
           runbook: docs/operations.md#holdfastnodeunfit
 
+      - alert: HoldfastStaleCatalog
+        # HoldfastNodeUnfit pages for the cause; this names the consequence for rules and tenants.
+        expr: |
+          holdfast_catalog_lease_age_seconds > 30
+          and on (job, instance) sum by (job, instance) (holdfast_raft_leader) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Shards led by {{ $labels.instance }} may use outdated rules, configurations and tenants"
+          runbook: docs/operations.md#holdfaststalecatalog
+
       - alert: HoldfastAllNodesDrained
         expr: min by (job) (holdfast_node_unfit{reason="draining"}) == 1
         for: 15s
@@ -178,6 +189,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} does not complete a write"
           runbook: docs/operations.md#holdfastdiskstalled
+
+      - alert: HoldfastTenantShareExhausted
+        expr: sum by (job, tenant, resource) (rate(holdfast_tenant_share_refusals_total[5m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} keeps exceeding its share of {{ $labels.resource }}"
+          runbook: docs/operations.md#holdfasttenantshareexhausted
 
       - alert: HoldfastManyOpenFiles
         # A node raises its own limit up to 20,000, as far as it may.

@@ -124,6 +124,42 @@ tests:
               summary: A hundredth of the syncs on a takes longer than 247ms
               runbook: docs/operations.md#holdfastslowdisk
 
+  - name: a stale catalog matters on a node that leads shards
+    interval: 15s
+    input_series:
+      - series: 'holdfast_catalog_lease_age_seconds{job="holdfast", instance="a"}'
+        values: '1+15x10'
+      - series: 'holdfast_raft_leader{job="holdfast", instance="a", shard="0"}'
+        values: '1x10'
+      - series: 'holdfast_catalog_lease_age_seconds{job="holdfast", instance="b"}'
+        values: '1+15x10'
+      - series: 'holdfast_raft_leader{job="holdfast", instance="b", shard="0"}'
+        values: '0x10'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HoldfastStaleCatalog
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, instance: a }
+            exp_annotations:
+              summary: Shards led by a may use outdated rules, configurations and tenants
+              runbook: docs/operations.md#holdfaststalecatalog
+
+  - name: a tenant that keeps exceeding its share, and one that did once
+    interval: 1m
+    input_series:
+      - series: 'holdfast_tenant_share_refusals_total{job="holdfast", instance="a", tenant="acme", resource="shard_queue"}'
+        values: '0+10x20'
+      - series: 'holdfast_tenant_share_refusals_total{job="holdfast", instance="a", tenant="zeta", resource="shard_queue"}'
+        values: '0 10x19'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HoldfastTenantShareExhausted
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: acme, resource: shard_queue }
+            exp_annotations:
+              summary: Tenant acme keeps exceeding its share of shard_queue
+              runbook: docs/operations.md#holdfasttenantshareexhausted
+
   - name: a sync that never returns
     interval: 15s
     input_series:

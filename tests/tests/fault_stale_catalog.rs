@@ -200,7 +200,9 @@ fn without_a_catalog_leader_devices_and_diagnosis_work_and_tokens_wait() {
         is_unfit(&cluster, node, "catalog_unconfirmed")
     });
     assert_eq!(operator(node).status("devices/pump-0"), 503);
-    assert_eq!(operator(node).status("cluster"), 200);
+    let warnings = operator(node).get("cluster")["worries"].to_string();
+    assert!(warnings.contains("its shards keep the rules"), "{warnings}");
+    assert!(cluster.counter(node, "holdfast_catalog_lease_age_seconds") >= 5.0);
     Api::of(&cluster, node).must(Method::POST, "devices/pump-0/telemetry", &json!({ "t": 1 }));
 }
 

@@ -28,6 +28,10 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a peer must be ahead before this node counts as behind: after an election, nodes renew one after another.
 const PEER_AHEAD_MIN: Duration = Duration::from_secs(2);
 
+/// What `catalog_unconfirmed` means for clients.
+const UNCONFIRMED: &str = "its shards keep the rules, configurations and tenants that it last received; \
+                           API tokens get 503 and jobs wait";
+
 pub struct CatalogMonitor {
     pub peers: Arc<Peers>,
     pub asking: Arc<Asking>,
@@ -118,6 +122,7 @@ impl CatalogMonitor {
         let ahead = *self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         let ahead = ahead.filter(|(_, since)| since.elapsed() >= PEER_AHEAD_MIN);
         let state = self.freshness().update(ahead.is_some());
+        metrics::gauge!("holdfast_catalog_lease_age_seconds").set(self.freshness().age().as_secs_f64());
         let fitness = &self.peers.fitness;
         if self.peers.service.quarantine.is_some() || fitness.has(Reason::Stopping) {
             return;
@@ -127,7 +132,7 @@ impl CatalogMonitor {
             None => "a shard has used a newer catalog; the catalog needs a leader".to_owned(),
         });
         fitness.note(Reason::CatalogBehind, behind);
-        let unconfirmed = (state == CatalogState::Unconfirmed).then(|| "API tokens get 503 and jobs wait".to_owned());
+        let unconfirmed = (state == CatalogState::Unconfirmed).then(|| UNCONFIRMED.to_owned());
         fitness.note(Reason::CatalogUnconfirmed, unconfirmed);
     }
 }

@@ -196,6 +196,8 @@ metrics_table! {
         "Readings of everything this node has stored that found it whole.";
     SCRUB_BYTES Counter "holdfast_scrub_bytes_total" [] "bytes"
         "Bytes read by them.";
+    CATALOG_LEASE_AGE Gauge "holdfast_catalog_lease_age_seconds" [] "seconds"
+        "Time since the catalog's leader last confirmed this node's catalog. Shards led here may lack later changes of rules, configurations and tenants.";
     TENANT_QUOTA Gauge "holdfast_tenant_quota" ["tenant", "quota"] "1"
         "What a tenant may use, on all nodes together: devices, connections or messages_per_sec. +Inf once the quota was taken away.";
     TENANT_USED Gauge "holdfast_tenant_used" ["tenant", "quota"] "1"
@@ -509,6 +511,7 @@ mod tests {
                     || [
                         names::PROCESS_START,
                         names::CLOCK_OFFSET,
+                        names::CATALOG_LEASE_AGE,
                         names::BACKUP_RESTORABLE_AGE,
                         names::LOG_UNSYNCED_AGE,
                         names::PEER_ROUND_TRIP
