@@ -336,6 +336,35 @@ fn one_tenant_cannot_take_all_connections() {
 }
 
 #[test]
+fn a_new_token_is_never_denied_by_a_node_that_has_not_received_it_yet() {
+    let cluster = cluster(3);
+    let leader = eventually("the catalog has a leader", || {
+        cluster.http(1).get("/api/v1/cluster").json()["catalog"]["leader"].as_u64()
+    });
+    let leader = usize::try_from(leader).unwrap();
+    let (admin, far) = (cluster.http(leader), leader % 3 + 1);
+    let lease = json!({"fault": {"kind": "link.latency", "peer": far, "ms": 200}, "ttl_ms": 120_000});
+    let installed = admin.send("PUT", "/api/v1/chaos/leases/slow", &[], lease.to_string());
+    assert!(installed.status < 300);
+    let node = cluster.node(far);
+    let token = || create_token(&admin, None, json!({"role": "auditor"})).secret;
+    // Each attempt has a new token, and may only fail with a retryable error.
+    eventually("Kafka accepts a new token", || {
+        kafka(&node, &token()).inspect_err(|code| assert_eq!(*code, None)).ok()
+    });
+    eventually("AMQP accepts a new token", || {
+        let result = amqp(&node, &token());
+        result.inspect_err(|error| assert_eq!(error, "SASL outcome 4")).ok()
+    });
+    eventually("MQTT accepts a new token", || {
+        let result = mqtt(&node, &token());
+        result
+            .inspect_err(|code| assert_eq!(*code, MQTT_SERVER_UNAVAILABLE))
+            .ok()
+    });
+}
+
+#[test]
 fn an_isolated_or_starting_node_gives_retryable_errors() {
     let cluster = cluster(3);
     let (admin, node) = (cluster.http(1), cluster.node(1));

@@ -67,8 +67,12 @@ impl Client {
             expires: signature.as_ref().map(|token| token.expires_at),
         };
         // A valid token takes effect before the next frame. Others are checked again, a bounded number at a time.
-        if !matches!(verdict, Err(Refused::Denied(_))) || self.token_checks >= REFUSALS_MAX {
+        if !matches!(verdict, Err(Refused::Denied(_))) {
             return self.answer_token(request, verdict);
+        }
+        if self.token_checks >= REFUSALS_MAX {
+            // Without that check, a new token cannot be told from a wrong one.
+            return self.answer_token(request, Err(Refused::Unavailable));
         }
         self.token_checks += 1;
         self.notes.push(Box::pin(async move {
