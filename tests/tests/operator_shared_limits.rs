@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_tests::clients::dev::Cluster;
 use holdfast_tests::clients::events::Feed;
 use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::raw::{connect_as, Raw};
+use holdfast_tests::clients::raw::{connect_as, publish, Raw};
 use holdfast_tests::harness::eventually_true;
 use serde_json::json;
 
@@ -20,6 +20,11 @@ fn tenant(http: &Http, name: &str) -> String {
     let body = json!({"name": "test", "role": "owner"}).to_string();
     let created = http.send("POST", "/api/v1/tokens", &[JSON, ("Holdfast-Tenant", name)], body);
     created.expect(201).json()["token"].as_str().unwrap().to_owned()
+}
+
+fn share_refusals(http: &Http, tenant: &str, resource: &str) -> f64 {
+    let labels = format!("tenant=\"{tenant}\",resource=\"{resource}\"");
+    http.metric(&format!("holdfast_tenant_share_refusals_total{{{labels}}}"))
 }
 
 /// What `take` gives until it is refused.
@@ -62,7 +67,31 @@ fn a_tenant_that_exhausts_a_limit_leaves_the_reservation_of_another() {
     let connections = exhaust(|number| connect("busy", number));
     assert_eq!(connections.len(), 20);
     assert!(connect("quiet", 0).is_some());
+    for resource in ["image_bytes", "event_subscribers", "device_connections"] {
+        assert_eq!(share_refusals(&cluster.http(1), "busy", resource), 1.0, "{resource}");
+    }
     cluster.assert_no_panic();
+}
+
+#[test]
+fn publishes_beyond_a_tenants_share_of_the_shard_queue_are_counted_and_not_lost() {
+    let cluster = Cluster::up_with(1, &[("HOLDFAST_LIMITS_SHARD_QUEUE_MAX", "4")]);
+    let http = cluster.http(1);
+    let token = tenant(&http, "busy");
+    let mut raw = Raw::open(cluster.node(1).mqtt);
+    raw.send(&connect_as(5, "lamp", Some("lamp@busy"), None));
+    assert_eq!(raw.next_packet().expect("a CONNACK").1[1], 0);
+    let mut sent = 0;
+    eventually_true("the share is exceeded", Duration::from_secs(60), || {
+        let ids = sent + 1..=sent + 8;
+        let message = |id| publish(5, "devices/lamp/telemetry", id, false, b"{}");
+        raw.send(&ids.clone().flat_map(message).collect::<Vec<u8>>());
+        ids.for_each(|id| assert_eq!(raw.puback(id), 0));
+        sent += 8;
+        share_refusals(&http, "busy", "shard_queue") > 0.0
+    });
+    let lamp = Http::new(cluster.node(1).http, &token).get("/api/v1/devices/lamp");
+    assert_eq!(lamp.json()["telemetry"]["last_seq"], sent);
 }
 
 /// Five tenants at their own limit of 100 would use all 500 groups of the cluster.

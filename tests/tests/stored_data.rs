@@ -18,6 +18,7 @@ use holdfast_tests::clients::dev::{binary, free_ports, holdfast, told, Cluster};
 use holdfast_tests::clients::http::Http;
 use holdfast_tests::clients::raw::{self, Raw};
 use holdfast_tests::clients::{deploy, eventually};
+use holdfast_tests::harness::eventually_true;
 use serde_json::Value;
 
 const TOKEN: &str = "a-token-that-opens-nothing-else";
@@ -504,4 +505,35 @@ fn level_is_raised_on_request(release: &str, level: u64) {
     node.publish(5, "lamp", "telemetry", "{}");
     drop(node);
     Node::start(dir.path());
+}
+
+/// 85a7ab0b left a tombstone of the device `gone`.
+#[test]
+fn a_device_that_a_release_deleted_is_purged_after_the_upgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = deploy::file("tests/released/85a7ab0b.tar.gz");
+    tar(&["--no-same-owner", "-xzf"], &archive, dir.path());
+    let node = Node::start(dir.path());
+    let twin = node.http.get("/api/v1/devices/lamp/twin").json();
+    eventually("the upgrade is finished", || {
+        let raised = node.http.send("POST", "/api/v1/cluster/level", &[], "");
+        raised.json()["level"].as_u64().filter(|level| *level >= 2)
+    });
+    let purged = || node.http.metric("holdfast_devices_purged_total");
+    eventually_true("the tombstone is purged", Duration::from_secs(200), || purged() > 0.0);
+    assert_eq!(purged(), 1.0);
+    drop(node);
+
+    let node = Node::start(dir.path());
+    let created = node
+        .http
+        .send("PUT", "/api/v1/devices/gone", &[], "{}")
+        .expect(201)
+        .json();
+    assert!(created["version"].as_u64() > Some(2), "{created}");
+    assert_eq!(
+        node.http.get("/api/v1/devices/lamp/twin").json()["desired"],
+        twin["desired"]
+    );
+    assert_eq!(node.http.metric("holdfast_apply_mismatch_total"), 0.0);
 }

@@ -208,7 +208,31 @@ fn millis(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use actors::time::Timestamp;
+
     use super::*;
+    use crate::catalog::{TenantChange, TenantSettings};
+
+    #[test]
+    fn a_tenant_has_a_share_of_the_calls_and_of_their_bytes() {
+        let create = TenantChange::Create {
+            name: "quiet".into(),
+            settings: TenantSettings::default(),
+            at: Timestamp(1),
+        };
+        let tenants = Tenants::default().changed(&create).unwrap();
+        let quiet = tenants.named("quiet").unwrap().id;
+        let budget = Budget::new(&watch::channel(Arc::new(tenants)).1);
+        for (bytes, limit) in [(1, METHOD_CALLS_MAX), (METHOD_CALL_BYTES_MAX / 8, 8)] {
+            let fill = |tenant| {
+                (0..limit)
+                    .map_while(|_| budget.admit(tenant, bytes))
+                    .collect::<Vec<_>>()
+            };
+            let busy = fill(TenantId::DEFAULT);
+            assert_eq!((busy.len(), fill(quiet).len()), (limit / 4 * 3, limit / 4));
+        }
+    }
 
     #[test]
     fn calls_and_their_bytes_are_bounded_and_given_back() {

@@ -9,6 +9,7 @@ use cluster::config::Secret;
 use cluster::images::ImageStore;
 use node_base::clock::now;
 use node_base::config::Artifacts;
+use node_base::view::TENANT_HEADER;
 use node_images::{Handout, LinkKey, Parts};
 use reqwest::Response;
 use serde_json::json;
@@ -259,4 +260,35 @@ async fn bounds_of_images_hold() {
     assert_eq!(first.status().as_u16(), 200);
     read(images.get(&url, &[]).await).await.problem(429, "overloaded");
     drop(first);
+}
+
+#[actix_web::test]
+async fn a_tenant_has_a_share_of_the_uploads_and_downloads() {
+    let images = images(Artifacts {
+        downloads_max: 4,
+        bytes_per_sec: 1_000,
+        ..Artifacts::default()
+    });
+    images.edge.tenant("quiet").await;
+    let of_quiet = |path: &str| images.edge.request("POST", path).header(TENANT_HEADER, "quiet");
+    let added = images.add("", &firmware()).await.expect(201).json();
+    let id = added["artifact"].as_str().unwrap();
+
+    let upload = |_| images.handout.upload_permit(TenantId::DEFAULT);
+    let uploads: Vec<_> = (0..4).map_while(upload).collect();
+    assert_eq!(uploads.len(), 3);
+    images.add("", b"another image").await.problem(429, "overloaded");
+    send(of_quiet("/artifacts").body(firmware())).await.expect(201);
+
+    let (url, mut downloads) = (images.link(id).await, Vec::new());
+    for _ in 0..3 {
+        downloads.push(images.get(&url, &[]).await.error_for_status().unwrap());
+    }
+    read(images.get(&url, &[]).await).await.problem(429, "overloaded");
+    let link = send(of_quiet(&format!("/artifacts/{id}/link")))
+        .await
+        .expect(200)
+        .json();
+    let download = images.get(link["url"].as_str().unwrap(), &[]).await;
+    assert_eq!(download.status().as_u16(), 200);
 }

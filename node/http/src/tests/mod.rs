@@ -14,6 +14,7 @@ mod policies;
 mod registrations;
 mod series;
 mod session;
+mod shares;
 mod telemetry;
 mod tenants;
 mod tokens;
