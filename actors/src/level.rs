@@ -55,6 +55,8 @@ impl Level {
     pub const REACHABLE_LEADERS: Self = Self(2);
     /// Shards purge the tombstones of deleted devices, and keep a version floor for each tenant.
     pub const TOMBSTONE_PURGE: Self = Self(2);
+    /// The catalog lists erased devices, so that a lost erasure record in the backup store is detected.
+    pub const ERASURES: Self = Self(2);
     /// The highest that this program speaks.
     pub const SPOKEN: Self = Self(2);
 

@@ -44,7 +44,7 @@ pub use refusal::Refusal;
 pub use rejections::{
     PublishPosition, RejectedMessage, RejectionCommand, RejectionEvent, Rejections, REJECTED_BYTES_MAX, REJECTIONS_MAX,
 };
-pub use restored::{after_restore, next_era, TWIN_VERSIONS_SKIPPED};
+pub use restored::{after_restore, next_era, twin_version_after_restore, TWIN_VERSIONS_SKIPPED};
 pub use state::{
     DeviceState, Due, Enrolled, Registration, SectionState, Session, Status, TelemetryHead, Twin, REFUSALS_KEPT,
 };

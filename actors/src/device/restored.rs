@@ -4,8 +4,8 @@
 //! connection is gone, as after any failure.
 //!
 //! After the restore point the former cluster, or an earlier restore of the same backup, may have used more numbers. So
-//! counters continue at a number derived from the time of the first start (`docs/adr/0069`). Twin versions only rise by
-//! 2^20, because some SDKs hold them in 32 bits.
+//! counters continue at a number derived from the time of the first start (`docs/adr/0069`). Twin versions follow a
+//! slower clock, because some SDKs hold them in 32 bits (`docs/adr/0076`).
 
 use super::DeviceState;
 use crate::time::Timestamp;
@@ -16,8 +16,12 @@ const ERA: u64 = 1 << 40;
 const NUMBERS_PER_SEC: u64 = 1 << 24;
 /// 2025-01-01. Counting from here keeps numbers below 2^53, which JSON parsers hold exactly, until 2042.
 const EPOCH_SECS: u64 = 1_735_689_600;
-/// By how much versions of twins are higher after a restore.
+/// A restore raises twin versions by at least this.
 pub const TWIN_VERSIONS_SKIPPED: u64 = 1 << 20;
+/// Twin versions reserved for each second.
+const TWIN_VERSIONS_PER_SEC: u64 = 4;
+/// Reached in 2039. The rest of the signed 32-bit range is left for writes.
+const TWIN_VERSIONS_BY_TIME_MAX: u64 = (1 << 31) - (1 << 28);
 
 /// The next multiple of 2^40.
 pub fn next_era(number: u64) -> u64 {
@@ -34,6 +38,15 @@ pub fn after_restore(number: u64, now: Timestamp) -> u64 {
     }
 }
 
+/// Where a twin version continues in a restored cluster that first starts at `now`. `restores` counts the restores in
+/// the cluster's lineage, including this one: it keeps the time-based version ahead of those of a restored ancestor.
+pub fn twin_version_after_restore(version: u64, now: Timestamp, restores: u64) -> u64 {
+    let secs = (now.0 / 1000).saturating_sub(EPOCH_SECS);
+    let by_time = (secs * TWIN_VERSIONS_PER_SEC).saturating_add(restores.saturating_mul(TWIN_VERSIONS_SKIPPED));
+    let skipped = version.saturating_add(TWIN_VERSIONS_SKIPPED);
+    skipped.max(by_time.min(TWIN_VERSIONS_BY_TIME_MAX))
+}
+
 /// A lower bound of the numbers in `first..=last` that were used: a restore leaves a gap.
 pub(super) fn given_out(first: u64, last: u64) -> u64 {
     match last >= ERA && first / NUMBERS_PER_SEC < last / NUMBERS_PER_SEC {
@@ -44,7 +57,8 @@ pub(super) fn given_out(first: u64, last: u64) -> u64 {
 
 impl DeviceState {
     /// Turns the state at the restore point into that of a restored cluster which first starts at `now`.
-    pub fn restored(&mut self, now: Timestamp) {
+    /// `restores` is as in [`twin_version_after_restore`].
+    pub fn restored(&mut self, now: Timestamp, restores: u64) {
         self.version = after_restore(self.version, now);
         // While there was no cluster, nobody could have come back to it.
         if let Some(session) = self.session.as_deref_mut().filter(|session| !session.connected) {
@@ -52,7 +66,8 @@ impl DeviceState {
             (session.expires_at, session.will_due) = (session.expires_at.map(left), session.will_due.map(left));
             session.since = now;
         }
-        self.twin.skip_versions(TWIN_VERSIONS_SKIPPED);
+        self.twin
+            .skip_versions(|version| twin_version_after_restore(version, now, restores));
         // Its first message may have come after the moment of the backup.
         let telemetry = &mut self.telemetry;
         let has_rows = telemetry.has_rows();
@@ -80,12 +95,12 @@ mod tests {
             ..DeviceState::default()
         };
         state.twin.section_mut(Section::Desired).version = 3;
-        state.restored(Timestamp(0));
+        state.restored(Timestamp(0), 1);
         assert_eq!(state.version, ERA);
         assert_eq!((state.telemetry.first_seq, state.telemetry.last_seq), (2, ERA));
         let skipped = TWIN_VERSIONS_SKIPPED;
         assert_eq!(state.twin.section_versions(), [skipped, 3 + skipped, skipped]);
-        state.restored(Timestamp(0));
+        state.restored(Timestamp(0), 1);
         assert_eq!((state.version, state.telemetry.last_seq), (2 * ERA, 2 * ERA));
     }
 
@@ -100,7 +115,7 @@ mod tests {
                 },
                 ..DeviceState::default()
             };
-            state.restored(Timestamp(0));
+            state.restored(Timestamp(0), 1);
             assert!(!state.telemetry.has_rows());
             assert_eq!(state.telemetry.last_seq, ERA);
         }
@@ -120,6 +135,27 @@ mod tests {
         assert!(of_same_backup < 1 << 53);
         assert_eq!(given_out(first + 1, of_same_backup + 2), 2);
         assert_eq!(given_out(first + 1, first + 9), 9);
+    }
+
+    #[test]
+    fn a_later_restore_continues_above_the_twin_versions_of_an_earlier_one() {
+        let at = |secs: u64| Timestamp((1_800_000_000 + secs) * 1000);
+        // The second round restores the backup of a restored cluster.
+        let mut version = 7;
+        for (restores, start) in [(1, 0), (2, 1_000)] {
+            let first = twin_version_after_restore(version, at(start), restores);
+            assert!(first >= version + TWIN_VERSIONS_SKIPPED && first < 1 << 31);
+            // A minute later, and to an earlier restore point.
+            let second = twin_version_after_restore(version - 5, at(start + 60), restores);
+            assert_eq!(second, first + 60 * TWIN_VERSIONS_PER_SEC);
+            version = second + 100;
+        }
+        let ahead_of_the_clock = version + 5_000_000;
+        assert_eq!(
+            twin_version_after_restore(ahead_of_the_clock, at(2_000), 3),
+            ahead_of_the_clock + TWIN_VERSIONS_SKIPPED
+        );
+        assert!(twin_version_after_restore(7, Timestamp(u64::MAX), 1) < 1 << 31);
     }
 
     #[test]

@@ -193,12 +193,12 @@ impl Twin {
     }
 
     /// Leaves out versions that may have been given out elsewhere, also of sections that were never written here.
-    pub(super) fn skip_versions(&mut self, count: u64) {
+    pub(super) fn skip_versions(&mut self, next: impl Fn(u64) -> u64) {
         for section in Section::ALL {
             let version = &mut self.section_mut(section).version;
-            *version = version.saturating_add(count);
+            *version = next(*version);
         }
-        self.version = self.version.saturating_add(count);
+        self.version = next(self.version);
     }
 
     /// In the order of [`Section::ALL`].

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::restored::{after_restore, TWIN_VERSIONS_SKIPPED};
+use super::restored::{after_restore, twin_version_after_restore};
 use super::{DeviceState, Policy, Section};
 use crate::id::TenantId;
 use crate::rules::Tracks;
@@ -50,10 +50,10 @@ impl VersionFloor {
     }
 
     /// Skips the versions that a restore skips for a tombstone; see [`DeviceState::restored`].
-    pub fn restored(&mut self, now: Timestamp) {
+    pub fn restored(&mut self, now: Timestamp, restores: u64) {
         self.version = after_restore(self.version, now);
         for version in self.sections.iter_mut().chain([&mut self.twin]) {
-            *version = version.saturating_add(TWIN_VERSIONS_SKIPPED);
+            *version = twin_version_after_restore(*version, now, restores);
         }
     }
 
@@ -123,8 +123,8 @@ mod tests {
         };
         tombstone.twin.section_mut(Section::Tags).version = 4;
         let mut floor = VersionFloor::of(&tombstone);
-        floor.restored(Timestamp(0));
-        tombstone.restored(Timestamp(0));
+        floor.restored(Timestamp(1_800_000_000_000), 1);
+        tombstone.restored(Timestamp(1_800_000_000_000), 1);
         assert_eq!(floor, VersionFloor::of(&tombstone));
     }
 }

@@ -1,7 +1,7 @@
 //! Rules in a cluster that was restored from a backup: the outage is no silence, and actions wait for the resume.
 
 use actors::restore::RestoreState;
-use actors::rules::release_deferred;
+use actors::rules::{discard_rule_state, release_deferred};
 
 use super::*;
 
@@ -106,4 +106,24 @@ fn a_device_that_returned_during_the_pause_is_not_disabled() {
         assert_eq!(story.released().len(), actions);
         assert!(!story.state.rules.as_deref().unwrap().has_deferred());
     }
+}
+
+#[test]
+fn an_erased_device_keeps_no_alarm_and_no_notification() {
+    let mut story = Story::of("hot", json!({ "raise": "body.t > 80", "then": [{ "disable": true }] }));
+    story.restore();
+    story.heat(90.0);
+    let tracks = story.state.rules.as_deref().unwrap();
+    assert!(tracks.all[0].alarm.is_some() && !tracks.owed.is_empty());
+    apply(&mut story.state, &Event::DeviceDeleted, story.now).unwrap();
+    let mut replica = story.state.clone();
+    for event in discard_rule_state(&story.key, &mut story.state, story.now) {
+        apply(&mut replica, &event, story.now).unwrap();
+    }
+    assert_eq!(replica, story.state);
+    let tracks = story.state.rules.as_deref().cloned().unwrap_or_default();
+    assert!(
+        tracks.all.is_empty() && tracks.owed.is_empty() && tracks.dead.is_empty(),
+        "{tracks:?}"
+    );
 }

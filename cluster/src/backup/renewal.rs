@@ -2,8 +2,9 @@
 
 use std::io;
 
-use actors::device::{decide, Command, DeviceState, Event, Policy, Precondition};
+use actors::device::{apply, decide, Command, DeviceState, Event, Policy, Precondition};
 use actors::id::{DeviceKey, ShardId};
+use actors::rules::discard_rule_state;
 use actors::time::Timestamp;
 use actors::wire::codec;
 use bytes::Bytes;
@@ -42,7 +43,7 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
     let mut count = 0;
     for (key, at) in erased {
         let (space, view) = group.shared.pinned()?;
-        let state = rows::load(&*view, space, key)?;
+        let mut state = rows::load(&*view, space, key)?;
         let registration = state.registration.as_ref();
         if registration.is_none_or(|registration| registration.created_at > *at) {
             continue;
@@ -52,9 +53,13 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
             condition: Precondition::None,
         };
         let events = decide(key, &state, &delete, &Policy::default(), *at);
-        let events = events.unwrap_or_else(|_| vec![Event::DeviceDeleted]);
+        let mut events = events.unwrap_or_else(|_| vec![Event::DeviceDeleted]);
+        let version = state.version;
+        if events.iter().all(|event| apply(&mut state, event, *at).is_ok()) {
+            events.extend(discard_rule_state(key, &mut state, *at));
+        }
         let mut batch = Builder::default();
-        batch.push(key, state.version, *at, &events);
+        batch.push(key, version, *at, &events);
         group.go_on(group.at.term, Some(batch.take()))?;
         count += 1;
     }
@@ -62,12 +67,12 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
 }
 
 /// Removes erased devices from the feeds, and marks the shard to be renumbered at its first start. Returns the count of
-/// registered devices.
-pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)]) -> io::Result<u64> {
+/// registered devices. `term` is the shard's first term after the restore.
+pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)], term: u64) -> io::Result<u64> {
     let space = shared.space();
     feed::erase(shared, erased)?;
     shared.write(Rows::collect(space, |rows| {
-        Renumbering::request(rows);
+        Renumbering::request(rows, term / TERMS_SKIPPED);
         Ok(())
     })?)?;
     let KeyRange { from, to } = space.devices();

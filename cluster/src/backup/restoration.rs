@@ -293,7 +293,7 @@ impl GroupReplay {
         crate::shard::fence::clear(&shared)?;
         let devices = match shared.shard == ShardId::CATALOG {
             true => crate::catalog::restore::pause(&shared, restored_to).map(|()| 0)?,
-            false => renewal::prepare_shard(&shared, erased_ever)?,
+            false => renewal::prepare_shard(&shared, erased_ever, at.term)?,
         };
         Ok(Renewed {
             shard: shared.shard,

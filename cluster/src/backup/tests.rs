@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors::device::{after_restore, Command, Origin, Section, SectionWrite, WriteMode, TWIN_VERSIONS_SKIPPED};
+use actors::device::{after_restore, twin_version_after_restore, Command, Origin, Section, SectionWrite, WriteMode};
 use actors::feed::{FeedId, Record, Topic};
 use actors::id::{DeviceKey, TenantId};
 use actors::level::Level;
@@ -188,7 +188,7 @@ fn no_number_of_a_restored_device_was_given_out_before() {
     let desired = |state: &actors::device::DeviceState| state.twin.section(Section::Desired).clone();
     assert_eq!(
         desired(&after).version,
-        desired(&before).version + TWIN_VERSIONS_SKIPPED
+        twin_version_after_restore(desired(&before).version, FIRST_START, 1)
     );
     assert_eq!(desired(&after).json, desired(&before).json);
 }

@@ -128,7 +128,7 @@ impl TombstonePurger {
 /// Returns whether the tombstone was purged.
 async fn purge(handle: &ShardHandle, tombstone: &Tombstone) -> Result<bool, CallError> {
     if tombstone.has_rule_state {
-        // Closes alarms that are still open, as after an erasure during a restore.
+        // Closes alarms that are still open, as after an erasure during a restore by an earlier version.
         call(handle, &tombstone.key, Command::Rules(RuleAsk::Tend)).await?;
     }
     let reply = call(handle, &tombstone.key, Command::PurgeTombstone).await?;

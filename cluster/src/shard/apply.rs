@@ -434,7 +434,7 @@ impl Apply for ShardApply {
     fn renumber(&mut self, now: Timestamp, rows: &mut Rows<'_>) -> io::Result<bool> {
         if let Some(pending) = self.renumbering.take() {
             if pending.is_first_step() {
-                self.floors.restored(now);
+                self.floors.restored(now, pending.restores);
             }
             self.renumbering = pending.step(now, (&*self.store, &mut self.cache, &mut self.feeds), rows)?;
         }

@@ -27,16 +27,18 @@ const ROW: &[u8] = b"renumbering";
 const DEVICES_MAX: usize = 2_048;
 
 /// Progress of the renumbering, equal on every replica.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Renumbering {
     /// The first device that is not renumbered yet; `None`: nothing is.
     next: Option<DeviceKey>,
+    /// The restores in the cluster's lineage, including this one.
+    pub(super) restores: u64,
 }
 
 impl Renumbering {
     /// Marks a restored shard.
-    pub fn request(rows: &mut Rows<'_>) {
-        rows.put(rows.space.extra(ROW), codec::encode(&Self::default()));
+    pub fn request(rows: &mut Rows<'_>, restores: u64) {
+        rows.put(rows.space.extra(ROW), codec::encode(&Self { next: None, restores }));
     }
 
     /// `None`: nothing is to be renumbered.
@@ -62,7 +64,7 @@ impl Renumbering {
         (store, cache, feeds): (&dyn StateStore, &mut StateCache, &mut Feeds),
         rows: &mut Rows<'_>,
     ) -> io::Result<Option<Self>> {
-        let (space, view) = (rows.space, store.view());
+        let (space, view, restores) = (rows.space, store.view(), self.restores);
         let KeyRange { mut from, to } = space.devices();
         match &self.next {
             Some(next) => from = space.device(next),
@@ -78,10 +80,13 @@ impl Renumbering {
         for key in &devices {
             let load = || rows::load(store, space, key);
             cache.with(key, load, |held| {
-                (renumber(&*view, key, &mut held.state, now, rows), true)
+                (renumber(&*view, key, &mut held.state, (now, restores), rows), true)
             })??;
         }
-        let rest = next.map(|next| Self { next: Some(next) });
+        let rest = next.map(|next| Self {
+            next: Some(next),
+            restores,
+        });
         match &rest {
             Some(rest) => rows.put(space.extra(ROW), codec::encode(rest)),
             None => rows.delete(space.extra(ROW)),
@@ -115,11 +120,11 @@ fn renumber(
     view: &dyn StateView,
     key: &DeviceKey,
     state: &mut DeviceState,
-    now: Timestamp,
+    (now, restores): (Timestamp, u64),
     rows: &mut Rows<'_>,
 ) -> io::Result<()> {
     let before = Indexed::of(state);
-    state.restored(now);
+    state.restored(now, restores);
     before.update(&Indexed::of(state), key, rows);
     let Some(queue) = state.messages.as_deref_mut().filter(|queue| queue.last_feedback > 0) else {
         return Ok(());

@@ -48,8 +48,8 @@ impl VersionFloors {
     }
 
     /// Skips the versions that the backed-up cluster may have issued after the backup.
-    pub fn restored(&mut self, now: Timestamp) {
-        self.floors.values_mut().for_each(|floor| floor.restored(now));
+    pub fn restored(&mut self, now: Timestamp, restores: u64) {
+        self.floors.values_mut().for_each(|floor| floor.restored(now, restores));
         self.is_dirty |= !self.floors.is_empty();
     }
 

@@ -12,8 +12,6 @@ use crate::history::Outcome;
 const ERA: u64 = 1 << 40;
 /// … at a multiple of this, plus one.
 const STEP: u64 = 1 << 24;
-/// By how much versions of twins are higher in a restored cluster.
-const TWIN_VERSIONS_SKIPPED: u64 = 1 << 20;
 /// The clock of the run and those of the nodes may differ by this. Unit: µs.
 const CLOCKS_US: u64 = 10_000;
 
@@ -32,7 +30,7 @@ pub struct Restored {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lost {
     pub messages: u64,
-    /// Of twins, as far as later versions tell.
+    /// Of twin sections that were not written again after the restore.
     pub twin_writes: u64,
     /// The longest time from an acknowledgement to the death of the cluster.
     pub oldest_us: u64,
@@ -88,8 +86,8 @@ impl Eras {
     }
 }
 
-/// Judges a section of a twin whose versions skipped ahead with each restore: which version it went on from says
-/// which writes are gone. For devices that had fewer than a million versions.
+/// Finds the acknowledged writes of a twin section that a restore has lost. A restore renumbers the versions, so the mark
+/// in the final section identifies the newest surviving write. A section that was written again shows no loss.
 pub(super) fn check(
     (device, section): (&str, &str),
     ops: &[TwinOp],
@@ -97,35 +95,38 @@ pub(super) fn check(
     all: &[Restored],
     findings: &mut Findings,
 ) {
-    let told = || ops.iter().filter(|op| op.outcome == Outcome::Ok && op.version != 0);
-    let life = |version: u64| version / TWIN_VERSIONS_SKIPPED;
-    for (number, restored) in (0..).zip(all) {
-        // A write made a version of its own.
-        let seen = told().map(|op| (op.version, u64::from(is_write(op.kind))));
-        let seen = seen.chain(last.map(|last| (last.version, 0)));
-        let first = seen.filter(|(version, _)| life(*version) == number + 1).min();
-        let Some((version, own)) = first else { continue };
-        let kept = version - TWIN_VERSIONS_SKIPPED - own;
-        for write in told().filter(|op| is_write(op.kind) && life(op.version) == number && op.version > kept) {
-            match restored.age_of_lost(write.end_us) {
-                Some(age_us) => findings.lost.add(Lost {
-                    twin_writes: 1,
-                    oldest_us: age_us,
-                    ..Lost::default()
-                }),
-                None => findings.violate(Violation {
-                    fact: Fact::TwinWritesSurvive,
-                    device: device.to_owned(),
-                    n: write.n,
-                    seq: write.version,
-                    at_us: write.end_us,
-                    receipt: None,
-                    what: format!(
-                        "{section}: version {} was acknowledged before the moment that was restored, which has version {kept}",
-                        write.version
-                    ),
-                }),
-            }
+    let (Some(last), Some(restored_us)) = (last, all.iter().map(|restored| restored.began_us).max()) else {
+        return;
+    };
+    let acknowledged = || {
+        ops.iter()
+            .filter(|op| is_write(op.kind) && op.outcome == Outcome::Ok && op.version != 0)
+    };
+    let kept = match acknowledged().find(|write| last.mark == Some((write.run, write.n))) {
+        Some(write) => write.version,
+        None if last.mark.is_none() => 0,
+        // The version of an unanswered write is unknown.
+        None => return,
+    };
+    for write in acknowledged().filter(|write| write.version > kept && write.end_us < restored_us) {
+        match age_of_lost(all, write.end_us) {
+            Some(age_us) => findings.lost.add(Lost {
+                twin_writes: 1,
+                oldest_us: age_us,
+                ..Lost::default()
+            }),
+            None => findings.violate(Violation {
+                fact: Fact::TwinWritesSurvive,
+                device: device.to_owned(),
+                n: write.n,
+                seq: write.version,
+                at_us: write.end_us,
+                receipt: None,
+                what: format!(
+                    "{section}: version {} was acknowledged before the moment that was restored, which has version {kept}",
+                    write.version
+                ),
+            }),
         }
     }
 }
@@ -182,24 +183,31 @@ mod tests {
         }
     }
 
-    /// Rows: the version a section has in the end, and which of the writes 1 (at 3 s), 2 (at 4 s) and 3 (at 8 s) are
-    /// lost, and which missed.
+    /// Rows: the write that a section holds in the end, and how many of the writes 1 (at 3 s), 2 (at 4 s) and 3 (at 8 s)
+    /// are lost, and how many are violations.
     #[test]
-    fn versions_tell_which_writes_are_gone() {
+    fn the_final_mark_shows_which_writes_are_gone() {
+        const RENUMBERED: u64 = 260_000_000;
         let ops = [write(1, 3_000_000), write(2, 4_000_000), write(3, 8_000_000)];
+        let holding = |kept: u64| Final {
+            version: RENUMBERED,
+            mark: (kept > 0).then_some((1, kept)),
+        };
         for (kept, lost, missed) in [(3, 0, 0), (2, 1, 0), (1, 1, 1), (0, 1, 2)] {
-            let last = Final {
-                version: TWIN_VERSIONS_SKIPPED + kept,
-                mark: None,
-            };
             let mut findings = Findings::default();
-            check(("d", "desired"), &ops, Some(last), &[RESTORED], &mut findings);
+            check(("d", "desired"), &ops, Some(holding(kept)), &[RESTORED], &mut findings);
             assert_eq!(findings.lost.twin_writes, lost, "{kept}");
             assert_eq!(findings.count(Fact::TwinWritesSurvive), missed, "{kept}");
         }
-        let again = [write(1, 3_000_000), write(TWIN_VERSIONS_SKIPPED + 2, 20_000_000)];
+        let again = [write(1, 3_000_000), write(RENUMBERED, 20_000_000)];
         let mut findings = Findings::default();
-        check(("d", "desired"), &again, None, &[RESTORED], &mut findings);
+        check(
+            ("d", "desired"),
+            &again,
+            Some(holding(RENUMBERED)),
+            &[RESTORED],
+            &mut findings,
+        );
         assert!(findings.is_clean());
         assert_eq!(findings.lost, Lost::default());
     }
