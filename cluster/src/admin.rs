@@ -5,6 +5,7 @@
 
 mod definitions;
 mod enrollments;
+mod erasures;
 mod fair_share;
 mod images;
 mod jobs;
@@ -27,6 +28,7 @@ use tokio::sync::watch;
 
 pub use definitions::DefinitionChanged;
 pub use enrollments::{DropEnrollment, EnrollmentDropped, Enrollments, PutEnrollment, ReadEnrollments};
+pub use erasures::ErasuresChanged;
 pub use fair_share::check_image_share;
 pub use images::ImageChanged;
 pub use jobs::{CreateJob, JobCreated, JobSteered, PutConfiguration, SteerJob, Steering};
@@ -39,8 +41,8 @@ pub use tokens::{
 
 use crate::audit::{Asked, Kind, Note};
 use crate::catalog::{
-    write_catalog, Access, Catalog, CatalogCommand, DefinitionChange, Definitions, ImageChange, Images, Jobs,
-    PolicyChange, Tenant, TenantChange, Tenants,
+    write_catalog, Access, Catalog, CatalogCommand, DefinitionChange, Definitions, ErasureChange, ImageChange, Images,
+    Jobs, PolicyChange, Tenant, TenantChange, Tenants,
 };
 use crate::one_of::one_of;
 use crate::raft::group::{Group, ProposeError};
@@ -93,6 +95,7 @@ requests! {
     SteerJob(SteerJob),
     ChangeImage(ImageChange),
     ChangeDefinition(Box<DefinitionChange>),
+    ChangeErasures(ErasureChange),
 }
 
 one_of! {
@@ -112,6 +115,7 @@ one_of! {
         JobSteered(JobSteered),
         Image(ImageChanged),
         Definition(Box<DefinitionChanged>),
+        Erasures(ErasuresChanged),
     }
 }
 

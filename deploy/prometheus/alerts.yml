@@ -291,6 +291,14 @@ groups:
           summary: "Expired backup objects of {{ $labels.job }} are not deleted"
           runbook: docs/operations.md#holdfastbackupretentionfailing
 
+      - alert: HoldfastRestoreMissed
+        expr: max by (job) (holdfast_backup_problems{kind="unrestored"}) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }} started empty although its backup location holds the backup of a stopped cluster"
+          runbook: docs/operations.md#holdfastrestoremissed
+
       - alert: HoldfastBackupOld
         # One node that reads the depot knows it for all.
         expr: min by (job) (holdfast_backup_restorable_age_seconds) > 300

@@ -393,6 +393,23 @@ tests:
               summary: Expired backup objects of holdfast are not deleted
               runbook: docs/operations.md#holdfastbackupretentionfailing
 
+  - name: a new cluster beside the backup of a stopped one
+    interval: 1m
+    input_series:
+      - series: 'holdfast_backup_problems{job="holdfast", instance="a", kind="unrestored"}'
+        values: '1x10 0x10'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: HoldfastRestoreMissed
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: holdfast started empty although its backup location holds the backup of a stopped cluster
+              runbook: docs/operations.md#holdfastrestoremissed
+      - eval_time: 15m
+        alertname: HoldfastRestoreMissed
+        exp_alerts: []
+
   - name: a backup that stands still, seen by one node that still reads the depot
     interval: 15s
     input_series:

@@ -332,8 +332,11 @@ fn drills_test_their_own_cluster_and_report_failures() {
         "cluster status --url http://127.0.0.1:{} --token {token}",
         plant.port + 1
     );
-    let (_, status) = told(&holdfast(&status).output().unwrap());
-    assert!(status.contains("failed to create the scratch directory"), "{status}");
+    let (code, status) = told(&holdfast(&status).output().unwrap());
+    assert!(
+        code == 69 && status.contains("failed to create the scratch directory"),
+        "{code}: {status}"
+    );
 
     let killed = Process::spawn(&mut drill(&scratch));
     let scratch_node: i32 = eventually("the scratch node runs", || {

@@ -1,12 +1,13 @@
 //! Backups from outside: what is acknowledged can soon be restored, damage is named, and a depot that is away loses
 //! nothing; with a directory and with a real S3-compatible store.
-#![allow(clippy::unwrap_used)] // a test that cannot go on ends
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use holdfast_tests::clients::dev::{binary, free_ports, Cluster};
 use holdfast_tests::clients::eventually;
+use holdfast_tests::clients::http::Http;
 use holdfast_tests::clients::lab;
 use holdfast_tests::clients::store::{Store, KEY_ID, SECRET};
 use rand::rngs::StdRng;
@@ -443,5 +444,138 @@ fn reading_a_directory_that_does_not_exist_creates_nothing() {
         let ended = holdfast(&["backup", command, "--from", typo.to_str().unwrap()], &[]);
         assert!(ended.code == 65 && ended.err.contains("No such file"), "{}", ended.err);
         assert!(!typo.exists());
+    }
+}
+
+#[test]
+fn a_deleted_erasure_record_is_rewritten_and_a_restore_does_not_depend_on_it() {
+    let depot = tempfile::tempdir().unwrap();
+    let place = depot.path().to_str().unwrap();
+    let lost = cluster(1, place, &[]);
+    let http = lost.http(1);
+    http.send("PUT", "/api/v1/devices/private-1", &[], "").expect(201);
+    let before_erasure = backed_up(&lost);
+    http.send("DELETE", "/api/v1/devices/private-1?erase=true", &[], "")
+        .expect(204);
+    let name = http.get("/api/v1/backups").json()["name"].as_str().unwrap().to_owned();
+    let record = files(&depot.path().join(name).join("erased")).remove(0);
+    std::fs::remove_file(&record).unwrap();
+    eventually("the record is rewritten", || record.exists().then_some(()));
+    assert!(http.metric("holdfast_backup_repairs_total") >= 1.0);
+
+    let marker = http.send("PUT", "/api/v1/devices/marker", &[], "").expect(201).json();
+    eventually("the erasure is in the backup's catalog", || {
+        let backup = http.get("/api/v1/backups").json();
+        (backup["restorable"].as_str() > marker["updated_at"].as_str()).then_some(())
+    });
+    lost.kill(1);
+    std::fs::remove_file(&record).unwrap();
+    let (_dir, ended) = restore(place, &["--to", &before_erasure]);
+    assert_eq!(ended.json()["devices"], 1, "only the clock");
+    assert!(ended.err.contains("erasure records are missing"), "{}", ended.err);
+}
+
+#[test]
+fn a_drill_that_cannot_reach_the_store_fails_the_status_until_one_passes() {
+    let depot = tempfile::tempdir().unwrap();
+    let place = depot.path().to_str().unwrap();
+    let cluster = cluster(1, place, &[]);
+    backed_up(&cluster);
+    let dir = cluster.path().to_str().unwrap();
+    let unmounted = format!("{place}-unmounted");
+    let status_becomes = |expected: i32| {
+        eventually("the exit code of `cluster status` changes", || {
+            Some(cluster.run(&["status"])).filter(|(code, _)| *code == expected)
+        })
+    };
+
+    let elsewhere = holdfast(&["backup", "drill", "--dir", dir, "--from", &unmounted], &[]);
+    assert!(elsewhere.err.contains("not recorded"), "{}", elsewhere.err);
+    let drill = |place: &str| {
+        holdfast(
+            &["backup", "drill", "--dir", dir],
+            &[("HOLDFAST_BACKUP_DEPOT", place.to_owned())],
+        )
+    };
+    let failed = drill(&unmounted);
+    assert!(
+        failed.code != 0 && failed.err.contains("recorded on this node"),
+        "{}",
+        failed.err
+    );
+    let (_, status) = status_becomes(69);
+    assert!(status.contains("the restore drill of"), "{status}");
+    let pending = cluster.node(1).dir.join("data/.drill-report.json");
+    eventually("the report is moved to the store", || (!pending.exists()).then_some(()));
+    let name = cluster.http(1).get("/api/v1/backups").json()["name"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    assert_eq!(files(&depot.path().join(name).join("drills")).len(), 1);
+
+    let passed = drill(place);
+    assert_eq!(passed.code, 0, "{}{}", passed.out, passed.err);
+    status_becomes(0);
+}
+
+/// Node 1 gives the backup its name, so it is the one to replace.
+#[test]
+fn replacing_a_node_under_load_leaves_one_backup_without_a_gap() {
+    let depot = tempfile::tempdir().unwrap();
+    let place = depot.path().to_str().unwrap();
+    let variables = [("HOLDFAST_BACKUP_DEPOT", place), ("HOLDFAST_BACKUP_INTERVAL", "1s")];
+    let cluster = Cluster::up_with_options(3, &["--shards", "4"], &variables);
+    backed_up(&cluster);
+    let http = cluster.http(2);
+    let name = http.get("/api/v1/backups").json()["name"].clone();
+
+    cluster.kill(1);
+    let mut repair = Command::new(binary());
+    repair
+        .args(["cluster", "repair", "1", "--replace", "--dir"])
+        .arg(cluster.path());
+    repair.envs(variables);
+    let mut acknowledged = Vec::new();
+    let repaired = std::thread::scope(|scope| {
+        let running = scope.spawn(|| repair.output().unwrap());
+        let mut number = 0;
+        while !running.is_finished() {
+            number += 1;
+            let path = format!("/api/v1/devices/meter-{number}");
+            if http.send("PUT", &path, &[], "").status == 201 {
+                acknowledged.push(path);
+            }
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+        running.join().unwrap()
+    });
+    assert!(
+        repaired.status.success(),
+        "{}",
+        String::from_utf8_lossy(&repaired.stderr)
+    );
+    assert!(!acknowledged.is_empty());
+
+    let marker = http.send("PUT", "/api/v1/devices/marker", &[], "").expect(201).json();
+    let new_node = Http::new(cluster.file().nodes.last().unwrap().http, &cluster.file().token);
+    eventually("the new node reports a restore point after the replacement", || {
+        let backup = new_node.get("/api/v1/backups").json();
+        let is_healthy = backup["name"] == name && backup["problems"] == serde_json::json!([]);
+        (is_healthy && backup["restorable"].as_str() > marker["updated_at"].as_str()).then_some(())
+    });
+    let verified = holdfast(&["backup", "verify", "--from", place], &[]);
+    assert_eq!(verified.code, 0, "{}{}", verified.out, verified.err);
+    let listed = holdfast(&["backup", "list", "--from", place, "--output", "json"], &[]).json();
+    let backups = listed["backups"].as_array().unwrap();
+    assert!(
+        backups.len() == 1 && backups[0]["moments"].as_array().unwrap().len() == 1,
+        "{listed}"
+    );
+    let (dir, ended) = restore(place, &[]);
+    assert_eq!(ended.code, 0, "{}", ended.err);
+    let restored = Cluster::start_in(dir, &[]);
+    let http = restored.http(1);
+    for path in &acknowledged {
+        http.get(path).expect(200);
     }
 }

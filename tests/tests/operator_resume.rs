@@ -189,7 +189,9 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
                 .as_u64()
                 .filter(|next| *next > 0)
         });
-        used.push((seq, offset));
+        put(&http, "devices/lamp/twin/desired", &json!({ "restore": used.len() }));
+        let version = get(&http, "devices/lamp/twin")["versions"]["desired"].as_u64().unwrap();
+        used.push((seq, offset, version));
         let digests = get(&http, &format!("cluster/shards/{shard}/digest"));
         let replicas = digests["replicas"].as_array().unwrap();
         let is_equal = |replica: &Value| replica["digest"].is_string() && replica["digest"] == replicas[0]["digest"];
@@ -207,6 +209,7 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
         assert_ne!(verdict["chains_rolled_back"], json!([]), "{verdict}");
     }
     assert!(used[0].0 < used[1].0 && used[0].1 < used[1].1, "{used:?}");
+    assert!(used[0].2 < used[1].2 && used[1].2 < 1 << 31, "twin versions: {used:?}");
     fleet.assert_no_panic();
 }
 
@@ -306,7 +309,7 @@ fn a_tenants_token_restores_only_that_tenants_devices() {
 }
 
 #[test]
-fn a_device_that_a_restore_erases_leaves_no_open_job_execution() {
+fn a_device_that_a_restore_erases_leaves_no_open_job_execution_and_no_alarm() {
     let depot = tempfile::tempdir().unwrap();
     let fleet = cluster(1, depot.path());
     let http = fleet.http(1);
@@ -319,9 +322,44 @@ fn a_device_that_a_restore_erases_leaves_no_open_job_execution() {
     eventually("the job waits for the device", || {
         (get(&http, &job)["counts"]["sent"] == 1).then_some(())
     });
+    put(&http, "rules/hot", &json!({ "raise": "body.n > 80" }));
+    let alarms = |http: &Http| get(http, "alarms")["items"].as_array().unwrap().len();
+    eventually("the device has an alarm", || {
+        publish(&http, "pump", 90);
+        (alarms(&http) == 1).then_some(())
+    });
     let point = backed_up(&http);
     http.send("DELETE", "/api/v1/devices/pump?erase=true", &[], "")
         .expect(204);
     lose_and_restore(&fleet, depot.path(), &backup_name(&http), &point);
     assert_eq!(get(&fleet.http(1), &job)["counts"]["cancelled"], 1);
+    assert_eq!(alarms(&fleet.http(1)), 0);
+}
+
+#[test]
+fn devices_are_restored_only_from_a_related_backup_unless_that_is_overridden() {
+    let depot = tempfile::tempdir().unwrap();
+    let original = cluster(1, depot.path());
+    let http = original.http(1);
+    put(&http, "devices/pump", &json!({}));
+    let (point, name) = (backed_up(&http), backup_name(&http));
+    let source = ["--from", text(depot.path()), "--name", &name, "--to", &point];
+    let restore = [&["backup", "restore", "--device", "pump"][..], &source].concat();
+
+    let unrelated = Cluster::up(1);
+    let (code, output) = run(&unrelated, &restore);
+    assert!(
+        code == 65 && output.contains("belongs to another cluster"),
+        "{code}: {output}"
+    );
+    unrelated.http(1).get("/api/v1/devices/pump").expect(404);
+    ok(&unrelated, &[&restore[..], &["--allow-unrelated-backup"]].concat());
+    unrelated.http(1).get("/api/v1/devices/pump").expect(200);
+
+    // The successor writes no backup, so only its nodes know its lineage.
+    lose_and_restore(&original, depot.path(), &name, &point);
+    let http = original.http(1);
+    http.send("DELETE", "/api/v1/devices/pump", &[], "").expect(204);
+    ok(&original, &restore);
+    http.get("/api/v1/devices/pump").expect(200);
 }

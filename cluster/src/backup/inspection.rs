@@ -1,4 +1,4 @@
-//! Queries on a replayed group: the root keys that it needs, and its devices.
+//! Queries on a replayed group: the root keys that it needs, its devices and its erasures.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,6 +7,7 @@ use actors::device::RootId;
 use actors::id::DeviceKey;
 
 use super::{roots_of, GroupReplay};
+use crate::catalog::{erasures, ErasedDevice};
 use crate::storage::keys::{self, KeyRange};
 
 impl GroupReplay {
@@ -27,6 +28,14 @@ impl GroupReplay {
             })?;
         }
         outcome.map(|()| roots)
+    }
+
+    /// Only for the catalog's group.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn erasures(&self) -> io::Result<Vec<ErasedDevice>> {
+        erasures::read(&self.shared)
     }
 
     /// # Errors

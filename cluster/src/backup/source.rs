@@ -6,6 +6,7 @@ use std::sync::Arc;
 use actors::id::ShardId;
 
 use super::{Base, Logged, Position};
+use crate::catalog::{erasures, ErasedDevice};
 use crate::node::replicas::run_on;
 use crate::node::start::Running;
 use crate::raft::group::{seeded, Group};
@@ -71,6 +72,15 @@ impl Source {
     pub fn base(&self, shard: ShardId) -> io::Result<Base> {
         let group = self.group(shard).ok_or_else(no_replica)?;
         Base::of(&group.shared, *self.running.level.borrow())
+    }
+
+    /// The erasures in this node's replica of the catalog. Blocks.
+    ///
+    /// # Errors
+    /// As [`Self::entries`].
+    pub fn erasures(&self) -> io::Result<Vec<ErasedDevice>> {
+        let group = self.group(ShardId::CATALOG).ok_or_else(no_replica)?;
+        erasures::read(&group.shared)
     }
 
     fn group(&self, shard: ShardId) -> Option<Group> {

@@ -78,7 +78,7 @@ impl Subject {
                 } => Self::Configuration(at.0, id.clone()),
                 change => Self::Job(change.at()),
             },
-            CatalogCommand::GroupWindows(_) => Self::Nothing,
+            CatalogCommand::GroupWindows(_) | CatalogCommand::Erasures(_) => Self::Nothing,
             CatalogCommand::UseRoot(_) | CatalogCommand::Audited { .. } | CatalogCommand::Noted { .. } => Self::Nothing,
         }
     }

@@ -123,6 +123,8 @@ pub enum CatalogCommand {
     Definitions(Box<DefinitionChange>),
     /// Replaces the progress of group rules. From [`Level::GROUP_WINDOWS`] on.
     GroupWindows(super::group_windows::GroupWindows),
+    /// From [`Level::ERASURES`] on.
+    Erasures(super::ErasureChange),
 }
 
 impl Catalog {
@@ -219,6 +221,7 @@ impl Catalog {
             CatalogCommand::Access(_)
             | CatalogCommand::Tenants(_)
             | CatalogCommand::UseRoot(_)
+            | CatalogCommand::Erasures(_)
             | CatalogCommand::GroupWindows(_)
             | CatalogCommand::Audited { .. }
             | CatalogCommand::Noted { .. }

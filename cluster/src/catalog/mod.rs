@@ -10,6 +10,7 @@ mod audited;
 pub mod change;
 pub mod definitions;
 pub mod enrollment;
+pub mod erasures;
 pub mod group_windows;
 pub mod images;
 pub mod job_rows;
@@ -42,6 +43,7 @@ pub use access::{Access, AccessChange, ApiToken};
 pub use change::CatalogCommand;
 pub use definitions::{Definition, DefinitionChange, DefinitionKey, DefinitionKind, Definitions};
 pub use enrollment::{EnrollmentGroup, Reprovision, AUTHORITIES_MAX, AUTHORITY_BYTES_MAX};
+pub use erasures::{ErasedDevice, ErasureChange};
 pub use images::{Image, ImageChange, Images};
 pub use jobs::{Job, JobChange, JobKey, Jobs};
 pub use policy::{AccessPolicy, PolicyChange};
@@ -350,6 +352,10 @@ impl CatalogApply {
             }
             CatalogCommand::GroupWindows(windows) => {
                 rows.put(rows.space.extra(group_windows::ROW), codec::encode(&windows));
+                true
+            }
+            CatalogCommand::Erasures(change) => {
+                change.write(rows);
                 true
             }
             CatalogCommand::Jobs(change) => self.change_jobs(&change, rows),

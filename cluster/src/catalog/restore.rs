@@ -96,6 +96,7 @@ pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<
     let level = rows::read::<Level>(shared, LEVEL_ROW)?.max(Level::RESTORE_PAUSE);
     shared.write(Rows::collect(shared.space(), |rows| {
         definitions.write(&changed, rows);
+        super::erasures::clear(rows);
         rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&level));
         Ok(())
     })?)

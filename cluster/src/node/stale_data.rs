@@ -213,6 +213,7 @@ fn may_raise_epoch(entry: &Entry) -> bool {
         CatalogCommand::Access(_)
             | CatalogCommand::Tenants(_)
             | CatalogCommand::UseRoot(_)
+            | CatalogCommand::Erasures(_)
             | CatalogCommand::GroupWindows(_)
             | CatalogCommand::Images(_)
             | CatalogCommand::Definitions(_)

@@ -37,7 +37,13 @@ pub fn keeper(config: &NodeConfig) -> KeeperSettings {
         spool_dir: config.node.data_dir.join(SPOOL),
         spool_bytes_max: backup.spool_bytes,
         base_bytes_per_second: backup.rate_bytes,
-        ancestors: crate::lineage::read_ancestors(&config.node.data_dir.join("state")),
+        ancestors: ancestors(config),
         root_keys: root_keys.map(|id| id.to_string()).collect(),
+        ignore_other_clusters: backup.ignore_other_clusters,
     }
+}
+
+/// The backups that the node's state was restored from.
+pub fn ancestors(config: &NodeConfig) -> Vec<String> {
+    crate::lineage::read_ancestors(&config.node.data_dir.join("state"))
 }

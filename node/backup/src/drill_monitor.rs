@@ -1,11 +1,11 @@
 //! Tracks the restore drills of a node's cluster: when the next one is due, and whether they fail or are overdue.
 //!
 //! Every node reads the reports from the backup and exports them as metrics. A report that the store does not accept
-//! stays in memory and counts like a stored one until it can be written.
+//! stays in memory or [in the data directory](pending_drill), and counts like a stored one until it can be written.
 
-use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use actors::time::Timestamp;
 use metrics::gauge;
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::depot::DepotError;
 use crate::drills::{self, DrillReport};
-use crate::{current_name, Service};
+use crate::{current_name, pending_drill, Service};
 
 const HOUR_MS: u64 = 3_600 * 1_000;
 /// The first drill runs when the backup is this old.
@@ -88,6 +88,8 @@ pub struct DrillMonitor {
     status: Mutex<DrillStatus>,
     /// The newest report that is not in the store yet.
     unsaved: Mutex<Option<DrillReport>>,
+    /// Set when the monitor starts.
+    data_dir: OnceLock<PathBuf>,
 }
 
 impl DrillMonitor {
@@ -100,7 +102,29 @@ impl DrillMonitor {
         let mut status = lock(&self.status);
         status.add(&report);
         status.export(clock::now());
-        *lock(&self.unsaved) = Some(report);
+        let mut unsaved = lock(&self.unsaved);
+        if unsaved.as_ref().is_none_or(|unsaved| unsaved.at <= report.at) {
+            *unsaved = Some(report);
+        }
+    }
+
+    /// Records the report that a drill has left in the data directory, and returns it.
+    async fn read_pending(&self) -> Option<DrillReport> {
+        let dir = self.data_dir.get()?.clone();
+        let report = tokio::task::spawn_blocking(move || pending_drill::read(&dir))
+            .await
+            .ok()??;
+        self.record(report.clone());
+        Some(report)
+    }
+
+    async fn remove_pending(&self, report: DrillReport) {
+        let Some(dir) = self.data_dir.get().cloned() else {
+            return;
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || pending_drill::remove(&dir, &report)).await {
+            tracing::warn!(%error, "failed to remove a drill report from the data directory");
+        }
     }
 }
 
@@ -108,10 +132,17 @@ impl DrillMonitor {
 pub async fn run(service: &Service, data_dir: &Path, (period, backup_interval): (Option<Duration>, Duration)) {
     lock(&service.drills.status).period = period;
     service.drills.status().export(clock::now());
+    service.drills.data_dir.get_or_init(|| data_dir.to_owned());
+    let (refresh_interval, mut refreshed) = (REFRESH_MAX.min(backup_interval * 3), Instant::now());
     let history = loop {
         match service.of_history() {
             Ok((_, history)) => break history,
             Err(_) => sleep(STARTUP_POLL).await,
+        }
+        // A drill may fail because the store has been unavailable since the node started.
+        if refreshed.elapsed() > refresh_interval {
+            service.drills.read_pending().await;
+            refreshed = Instant::now();
         }
     };
     let dir = data_dir.to_owned();
@@ -120,14 +151,17 @@ pub async fn run(service: &Service, data_dir: &Path, (period, backup_interval): 
     }
     loop {
         refresh(service).await;
-        sleep(REFRESH_MAX.min(backup_interval * 3)).await;
+        sleep(refresh_interval).await;
     }
 }
 
 /// Reads the newest reports. If the store fails, the status ages and the backup's own alert names the cause.
 pub async fn refresh(service: &Service) {
-    if let Ok(Err(error)) = timeout(STORE_TIMEOUT, synchronize(service)).await {
-        tracing::debug!(%error, "failed to read or write drill reports");
+    let pending = service.drills.read_pending().await;
+    match (timeout(STORE_TIMEOUT, synchronize(service)).await, pending) {
+        (Ok(Ok(())), Some(stored)) => service.drills.remove_pending(stored).await,
+        (Ok(Err(error)), _) => tracing::debug!(%error, "failed to read or write drill reports"),
+        _ => {}
     }
     service.drills.status().export(clock::now());
 }

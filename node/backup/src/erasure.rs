@@ -24,8 +24,17 @@ pub struct Erasure {
 impl Erasure {
     /// The name of its object, within the folder of those.
     pub fn file(&self) -> String {
-        format!("{}-{:016x}.json", time_text(self.at), hash(&self.device))
+        file_name(&self.device, self.at)
     }
+}
+
+fn file_name(device: &DeviceKey, at: Timestamp) -> String {
+    format!("{}-{:016x}.json", time_text(at), hash(device))
+}
+
+/// The name of an erasure record in the store.
+pub(crate) fn object_name(history: &History, device: &DeviceKey, at: Timestamp) -> String {
+    format!("{}/{}", history.erased_all(), file_name(device, at))
 }
 
 /// The erasures that apply to one backup.
@@ -35,6 +44,10 @@ pub struct Erasures {
     pub devices: Vec<(DeviceKey, Timestamp)>,
     /// Records that cannot be read. They still apply: the name of a record holds the time and a hash of the device.
     pub damaged: Vec<DepotError>,
+    /// The times of erasures that the backup's catalog lists and whose records are missing.
+    unrecorded: Vec<Timestamp>,
+    /// Why that catalog could not be read.
+    pub(crate) catalog_error: Option<String>,
     by_hash: BTreeMap<u64, Timestamp>,
 }
 
@@ -44,6 +57,37 @@ impl Erasures {
         let found = self.devices.binary_search_by(|(key, _)| key.cmp(device));
         let recorded = found.ok().map(|index| self.devices[index].1);
         recorded.max(self.by_hash.get(&hash(device)).copied())
+    }
+
+    /// Adds the erasures of the backup's catalog whose records are missing.
+    pub(crate) fn add_unrecorded(&mut self, mut listed: Vec<(DeviceKey, Timestamp)>) {
+        listed.retain(|(device, at)| self.erased_at(device) < Some(*at));
+        self.unrecorded.extend(listed.iter().map(|(_, at)| *at));
+        listed.append(&mut self.devices);
+        // Keeps the last erasure of each device.
+        listed.sort();
+        self.devices = listed.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
+    }
+
+    /// What a restore to `point` had to work around.
+    pub(crate) fn warnings(&self, point: Timestamp) -> Vec<String> {
+        let damaged = self.damaged.iter();
+        let mut warnings: Vec<String> = damaged
+            .map(|error| format!("{error}; the erasure was applied by the name of the record"))
+            .collect();
+        // Records of earlier erasures may have expired, and their devices are deleted at this point anyway.
+        let missing = self.unrecorded.iter().filter(|at| **at > point).count();
+        if missing > 0 {
+            warnings.push(format!(
+                "erasure records are missing in the store ({missing}); the erasures were applied from the backup's catalog"
+            ));
+        }
+        if let Some(error) = &self.catalog_error {
+            warnings.push(format!(
+                "failed to read the backup's newest catalog, so deleted erasure records are not detected: {error}"
+            ));
+        }
+        warnings
     }
 }
 
@@ -111,6 +155,6 @@ pub(crate) fn parse_name(object: &str) -> Option<(Timestamp, u64)> {
 /// # Errors
 /// See [`DepotError`].
 pub async fn erase(depot: &Depot, history: &History, erasure: &Erasure) -> Result<(), DepotError> {
-    let object = format!("{}/{}", history.erased_all(), erasure.file());
+    let object = object_name(history, &erasure.device, erasure.at);
     depot.put_json(&object, erasure).await
 }

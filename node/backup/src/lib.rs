@@ -17,6 +17,7 @@ pub mod library;
 pub mod lineage;
 pub mod manifest;
 pub mod origin;
+pub mod pending_drill;
 pub mod reached;
 pub mod restore;
 pub mod retention;

@@ -32,6 +32,8 @@ const ENTRIES_BYTES: usize = 1 << 20;
 pub struct Origin {
     groups: Arc<dyn Groups>,
     key_file: Option<KeyFile>,
+    /// The backups that this node's state was restored from.
+    pub ancestors: Vec<String>,
     bases: Arc<Semaphore>,
 }
 
@@ -54,10 +56,11 @@ pub struct About {
 }
 
 impl Origin {
-    pub fn new(groups: Arc<dyn Groups>, key_file: Option<KeyFile>) -> Self {
+    pub fn new(groups: Arc<dyn Groups>, key_file: Option<KeyFile>, ancestors: Vec<String>) -> Self {
         Self {
             groups,
             key_file,
+            ancestors,
             bases: Arc::new(Semaphore::new(BASES_MAX)),
         }
     }

@@ -99,6 +99,24 @@ pub async fn tidy(depot: &Depot, current: &History, keep: Duration, now: Timesta
     Ok(expired.objects.len() + needless.len())
 }
 
+/// Erasures before this time have expired: neither this backup nor a related one has a full backup from before them.
+/// Never earlier than the limit by which [`tidy`] has deleted their records, unless there is no full backup at all.
+pub(crate) async fn erasure_cutoff(depot: &Depot, current: &History) -> Result<Timestamp, DepotError> {
+    let lineage = Lineage::read(depot, current).await?;
+    let mut oldest: Vec<Timestamp> = Vec::new();
+    for other in histories(depot, None).await? {
+        let of_other = unless_foreign(Lineage::read(depot, &other).await, (current, &other))?;
+        let is_related = |of_other: Lineage| are_related((current, &lineage), (&other, &of_other));
+        if other == *current || of_other.is_some_and(is_related) {
+            let bases = depot.list(&other.bases()).await?;
+            let times = bases.iter().filter_map(|base| BaseName::parse(&base.name));
+            oldest.extend(times.map(|base| base.at).min());
+        }
+    }
+    let oldest = oldest.into_iter().min().unwrap_or_default();
+    Ok(oldest.minus_millis(LOG_OPEN_MAX_MS))
+}
+
 fn before(now: Timestamp, period: Duration) -> Timestamp {
     now.minus_millis(u64::try_from(period.as_millis()).unwrap_or(u64::MAX))
 }

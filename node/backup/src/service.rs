@@ -184,6 +184,9 @@ impl Service {
             }
             (result, _) => Err(result.err().unwrap_or_else(|| DepotError::Unreachable(just_begun()))),
         };
+        if let Some(opened) = self.opened.get() {
+            opened.keeper.replicate_erasure(device.clone(), at).await;
+        }
         let Err(error) = written else { return Ok(()) };
         let kept = match self.opened.get() {
             Some(opened) => opened.keeper.erase(device, at),
@@ -193,6 +196,12 @@ impl Service {
             Ok(()) => Err(NotErased::Kept(error)),
             Err(disk) => Err(NotErased::Lost(error, disk)),
         }
+    }
+
+    /// The backups that the cluster descends from, as far as this node knows them.
+    pub fn ancestors(&self) -> Vec<String> {
+        let lineage = self.opened.get().map(|opened| opened.keeper.lineage());
+        lineage.unwrap_or_default().ancestors
     }
 
     /// Writes what is new, and ends. Blocks for some seconds at most.

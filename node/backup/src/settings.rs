@@ -64,6 +64,8 @@ pub struct KeeperSettings {
     pub ancestors: Vec<String>,
     /// The check values of the root keys that this node has.
     pub root_keys: Vec<String>,
+    /// Whether the backups of stopped clusters in the same store go unreported.
+    pub ignore_other_clusters: bool,
 }
 
 impl KeeperSettings {
@@ -76,6 +78,7 @@ impl KeeperSettings {
             base_bytes_per_second: 32 << 20,
             ancestors: Vec::new(),
             root_keys: Vec::new(),
+            ignore_other_clusters: false,
         }
     }
 }

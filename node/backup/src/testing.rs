@@ -14,6 +14,7 @@ use actors::time::Timestamp;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster::backup::{BaseHead, Logged, Position, Row};
+use cluster::catalog::{ErasedDevice, ErasureChange};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
@@ -44,6 +45,8 @@ pub struct Logs {
     purged: BTreeMap<ShardId, u64>,
     pub leaders: BTreeMap<ShardId, NodeId>,
     pub term: u64,
+    /// The catalog's list.
+    pub erasures: BTreeSet<ErasedDevice>,
 }
 
 impl Plant {
@@ -188,6 +191,18 @@ impl Groups for Member {
 
     fn has_room(&self) -> bool {
         true
+    }
+
+    fn erasures(&self) -> io::Result<Option<Vec<ErasedDevice>>> {
+        Ok(Some(self.plant.lock().erasures.iter().cloned().collect()))
+    }
+
+    fn change_erasures(&self, change: ErasureChange) -> BoxFuture<'_, io::Result<()>> {
+        let ErasureChange { added, expired } = change;
+        let mut logs = self.plant.lock();
+        logs.erasures.extend(added);
+        logs.erasures.retain(|erasure| !expired.contains(erasure));
+        Box::pin(async { Ok(()) })
     }
 }
 

@@ -14,7 +14,7 @@ pub const LAG_WORRY: u64 = 10_000;
 /// Something to worry about.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Worry {
-    /// A part of the cluster does not serve as it should.
+    /// A part of the cluster does not serve as it should, or its data is at risk.
     pub serious: bool,
     pub what: String,
     /// What to do.

@@ -60,7 +60,7 @@ pub struct TroubleView {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BackupProblemView {
-    /// `store`, `gap`, `stalled`, `incomplete`, `retention` or `root_key`.
+    /// `store`, `gap`, `stalled`, `incomplete`, `retention`, `root_key` or `unrestored`.
     pub kind: String,
     pub message: String,
     pub advice: String,
@@ -194,6 +194,34 @@ pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
         None => BackupView::nothing(),
     };
     Ok(HttpResponse::Ok().json(view))
+}
+
+/// Identifies the cluster among backups, also if it writes none.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct LineageView {
+    /// The name of this cluster's backups.
+    pub name: String,
+    /// The backup that the cluster was restored from, followed by the ancestors of that backup.
+    pub ancestors: Vec<String>,
+}
+
+#[utoipa::path(get, path = "/api/v1/backups/lineage", tag = "backups", operation_id = "getBackupLineage",
+    responses((status = 200, description = "Which backups belong to this cluster; checked before devices are restored", body = LineageView)))]
+pub async fn lineage(context: Context) -> Result<HttpResponse, Problem> {
+    let config = &context.app.config;
+    let known = config
+        .origin
+        .as_ref()
+        .and_then(|origin| Some((origin.about()?, origin)));
+    let (about, origin) =
+        known.ok_or_else(|| Problem::new(Kind::NotReady, "the node does not know the cluster yet; try again"))?;
+    // A node that joined after the restore knows the ancestors only from the manifest.
+    let recorded = config.backups.as_deref().map(Service::ancestors);
+    let recorded = recorded.filter(|ancestors| !ancestors.is_empty());
+    Ok(HttpResponse::Ok().json(LineageView {
+        name: about.history,
+        ancestors: recorded.unwrap_or_else(|| origin.ancestors.clone()),
+    }))
 }
 
 #[derive(Debug, Serialize, ToSchema)]

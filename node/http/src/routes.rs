@@ -200,6 +200,7 @@ resources! { ApiPaths describes API, api, "/api",
         get Token(BackupRead) => backups::get,
         post Token(BackupWrite) => backups::create
     }
+    "/v1/backups/lineage" { get Token(DevicesRead) => backups::lineage }
     "/v1/backups/restore" { get Token(BackupRead) => restore::get }
     "/v1/backups/resume" { post Token(BackupWrite) => restore::resume }
     "/v1/backups/origin" { get Token(BackupCopy) => copies::origin }

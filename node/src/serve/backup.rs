@@ -32,7 +32,8 @@ pub fn start(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<Service>> {
 /// For backups that a command writes itself.
 pub fn origin(config: &NodeConfig, cluster: &Cluster) -> Option<Origin> {
     let key_file = root_key::file(config, cluster.gateway().node);
-    groups(config, cluster).map(|groups| Origin::new(groups, key_file))
+    let ancestors = configured::ancestors(config);
+    groups(config, cluster).map(|groups| Origin::new(groups, key_file, ancestors))
 }
 
 /// Before the shards go: what was acknowledged last shall be in the backup.

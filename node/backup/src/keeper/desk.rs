@@ -132,6 +132,13 @@ impl Desk {
         self.groups.history()
     }
 
+    /// As in the manifest, once that was read.
+    pub fn lineage(&self) -> Lineage {
+        let inner = self.lock();
+        let recorded = inner.inventory.manifest.as_ref().map(|manifest| &manifest.lineage);
+        recorded.unwrap_or(&self.initial_lineage).clone()
+    }
+
     pub fn state(&self) -> State {
         let history = self.history().map(|history| history.folder);
         let inner = self.lock();

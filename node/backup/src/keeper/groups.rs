@@ -2,14 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
+use actors::level::Level;
 use actors::time::{Steps, Timestamp};
 use cluster::backup::{Base, BaseHead, Logged, Position, Row, Source};
+use cluster::catalog::{ErasedDevice, ErasureChange};
 use cluster::Cluster;
 use futures::future::BoxFuture;
+use tokio::sync::oneshot;
 
 use crate::layout::History;
+
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// As [`Source`], of which the first implementation is made.
 pub trait Groups: Send + Sync + 'static {
@@ -40,6 +46,17 @@ pub trait Groups: Send + Sync + 'static {
     /// The check value of the root key that wraps new keys, if there is one and it is known.
     fn root_key(&self) -> Option<String> {
         None
+    }
+    /// The erasures that the catalog lists. `None`: it keeps no list. Blocks.
+    ///
+    /// # Errors
+    /// As [`Source::erasures`].
+    fn erasures(&self) -> io::Result<Option<Vec<ErasedDevice>>> {
+        Ok(None)
+    }
+    /// Changes that list, if the catalog keeps one.
+    fn change_erasures(&self, _change: ErasureChange) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async { Ok(()) })
     }
 }
 
@@ -140,5 +157,31 @@ impl Groups for Live {
     fn root_key(&self) -> Option<String> {
         let root = *self.cluster.root().borrow();
         root.map(|root| root.to_string())
+    }
+
+    fn erasures(&self) -> io::Result<Option<Vec<ErasedDevice>>> {
+        let is_listed = self.cluster.level() >= Level::ERASURES;
+        is_listed.then(|| self.source.erasures()).transpose()
+    }
+
+    fn change_erasures(&self, change: ErasureChange) -> BoxFuture<'_, io::Result<()>> {
+        let cluster = self.cluster.clone();
+        let (sender, receiver) = oneshot::channel();
+        // Requests to the leader need an arbiter, and the backup's thread is none.
+        let request = async move {
+            let mut outcome = Ok(());
+            if cluster.level() >= Level::ERASURES {
+                outcome = match cluster.admin(None, change.into(), CATALOG_TIMEOUT).await {
+                    Ok(answer) => answer.map(drop).map_err(|denied| io::Error::other(denied.reason)),
+                    Err(error) => Err(io::Error::other(error.to_string())),
+                };
+            }
+            // The caller may have timed out.
+            let _ = sender.send(outcome);
+        };
+        if let Some(arbiter) = self.cluster.arbiters().first() {
+            arbiter.spawn(request);
+        }
+        Box::pin(async move { receiver.await.map_err(io::Error::other)? })
     }
 }

@@ -13,6 +13,8 @@ use node_base::observe::metrics::names;
 use tokio::time::sleep;
 
 use super::desk::Desk;
+use super::erasure_check::ErasureChecker;
+use super::unrestored::{self, UnrestoredBackup};
 use crate::depot::{DepotError, Listed};
 use crate::layout::History;
 use crate::library::{survey_cached, LogCache, Scope, Survey};
@@ -38,6 +40,7 @@ pub struct Inventory {
     pub error: Option<String>,
     pub retention_error: Option<String>,
     pub manifest: Option<Manifest>,
+    pub unrestored: Option<UnrestoredBackup>,
     /// The full backups and log objects that the newest restore point depends on, for the scrubber.
     pub objects: Vec<Listed>,
 }
@@ -56,6 +59,7 @@ struct InventoryChecker {
     /// Findings of the previous check. A listing may be stale, as on NFS, so a finding counts the second time.
     gaps: BTreeSet<ShardId>,
     suspects: BTreeMap<ShardId, BaseNote>,
+    erasures: ErasureChecker,
 }
 
 pub async fn run(desk: &Desk) {
@@ -105,7 +109,12 @@ impl InventoryChecker {
         desk.lock().inventory.retention_error = retention_error;
         let manifest = update_manifest(desk, history, oldest).await?;
         desk.lock().inventory.manifest = Some(manifest);
-        Ok(())
+        // The key may not be allowed to read the backups of other clusters.
+        match unrestored::find(desk, history).await {
+            Ok(found) => desk.lock().inventory.unrestored = found,
+            Err(error) => tracing::debug!(%error, "failed to look for backups of other clusters"),
+        }
+        self.erasures.check(desk, history).await
     }
 
     /// Schedules a new full backup for the shards of this node whose newest one, or the log after it, is incomplete.

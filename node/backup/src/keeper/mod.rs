@@ -6,6 +6,7 @@
 
 mod bases;
 mod desk;
+mod erasure_check;
 mod gather;
 mod groups;
 mod inventory;
@@ -18,6 +19,7 @@ mod send;
 mod spool;
 #[cfg(test)]
 mod tests;
+mod unrestored;
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -26,6 +28,7 @@ use std::time::Duration;
 
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
+use cluster::catalog::ErasureChange;
 use tokio::sync::watch;
 
 pub use desk::{State, Trouble};
@@ -34,6 +37,7 @@ pub use problems::{BackupProblem, ProblemKind};
 
 use crate::depot::Depot;
 use crate::erasure::Erasure;
+use crate::lineage::Lineage;
 use crate::settings::KeeperSettings;
 use desk::Desk;
 
@@ -86,10 +90,23 @@ impl Keeper {
 
     /// The record of an erasure in this cluster.
     pub fn erasure(&self, device: DeviceKey, at: Timestamp) -> Erasure {
-        let inner = self.desk.lock();
-        let recorded = inner.inventory.manifest.as_ref().map(|manifest| &manifest.lineage);
-        let lineage = recorded.unwrap_or(&self.desk.initial_lineage).clone();
+        let lineage = self.lineage();
         Erasure { device, at, lineage }
+    }
+
+    pub fn lineage(&self) -> Lineage {
+        self.desk.lineage()
+    }
+
+    /// Adds an erasure to the catalog. If that fails, the inventory adds it from the store later.
+    pub async fn replicate_erasure(&self, device: DeviceKey, at: Timestamp) {
+        let change = ErasureChange {
+            added: vec![(device, at)],
+            expired: Vec::new(),
+        };
+        if let Err(error) = self.desk.groups.change_erasures(change).await {
+            tracing::warn!(%error, "failed to add an erasure to the catalog; the next inventory check retries");
+        }
     }
 
     /// Writes what is new, and ends. Blocks for some seconds at most.

@@ -27,16 +27,19 @@ pub enum ProblemKind {
     Retention,
     /// Older restore points need a root key that this node lacks.
     RootKey,
+    /// The cluster is new, and the store holds the backup of a stopped cluster.
+    Unrestored,
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Store,
         Self::Gap,
         Self::Stalled,
         Self::Incomplete,
         Self::Retention,
         Self::RootKey,
+        Self::Unrestored,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -47,6 +50,7 @@ impl ProblemKind {
             Self::Incomplete => "incomplete",
             Self::Retention => "retention",
             Self::RootKey => "root_key",
+            Self::Unrestored => "unrestored",
         }
     }
 }
@@ -101,6 +105,18 @@ pub fn find(desk: &Desk, inner: &Inner) -> Vec<BackupProblem> {
             ProblemKind::Retention,
             format!("expired backup objects were not deleted: {error}"),
             "allow the key to delete objects, and keep an Object Lock period below backup.keep; retried every hour",
+        );
+    }
+    if let Some(backup) = &inventory.unrestored {
+        add(
+            ProblemKind::Unrestored,
+            format!(
+                "this cluster was not restored, but its backup location holds backup {} of a cluster that stopped at {}",
+                backup.name,
+                stamp::text(backup.last_write)
+            ),
+            "to replace that cluster, stop the nodes, move their data directories away and restore it (docs/backup.md); \
+             if this cluster is meant to be a new one, set backup.ignore_other_clusters = true on every node",
         );
     }
     let root_keys = inventory.manifest.iter().flat_map(|manifest| &manifest.root_keys);

@@ -11,7 +11,7 @@ use cluster::backup::Row;
 
 use super::{Keeper, ProblemKind};
 use crate::depot::{Depot, DepotError};
-use crate::erasure::erasures;
+use crate::erasure::{erase, erasures, object_name};
 use crate::format::base::BaseReader;
 use crate::layout::History;
 use crate::library::{survey, verify, Cache, Replay, Scope, Survey};
@@ -423,6 +423,73 @@ async fn an_erasure_outlives_the_depots_absence() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_inventory_adopts_rewrites_and_expires_erasures() {
+    let (plant, store, dir) = begin();
+    let depot = store.depot();
+    let device = |id: &str| DeviceKey::new(TenantId::DEFAULT, DeviceId::parse(id).unwrap());
+    let node = keeper(&plant, (1, 1), depot.clone(), settings(dir.path()));
+    backed_up(&plant, &depot).await;
+    // One that only the store has, as after an upgrade, and one that is older than every full backup.
+    let (lamp, at) = (device("lamp"), plant.now());
+    erase(&depot, &history(), &node.erasure(lamp.clone(), at))
+        .await
+        .unwrap();
+    node.replicate_erasure(device("expired"), Timestamp(5)).await;
+    let expected = [(lamp.clone(), at)];
+    eventually("the catalog lists the retained erasure", async || {
+        let listed: Vec<_> = plant.lock().erasures.iter().cloned().collect();
+        (listed == expected).then_some(()).ok_or(format!("{listed:?}"))
+    })
+    .await;
+
+    depot.delete(&[object_name(&history(), &lamp, at)]).await.unwrap();
+    eventually("the record is rewritten", async || {
+        let found = erasures(&depot, &history()).await.unwrap().devices;
+        (found == expected).then_some(()).ok_or(format!("{found:?}"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_new_cluster_reports_the_backup_of_a_stopped_one() {
+    const LOST: &str = "lost-00000001";
+    let (plant, store, dir) = begin();
+    let depot = store.depot();
+    let first = keeper(&plant, (1, 1), depot.clone(), settings(dir.path()));
+    backed_up(&plant, &depot).await;
+    first.stop();
+    for object in depot.list(HISTORY).await.unwrap() {
+        let bytes = depot.get(&object.name).await.unwrap().unwrap();
+        depot
+            .put(&object.name.replace(HISTORY, LOST), vec![bytes])
+            .await
+            .unwrap();
+    }
+    plant.ahead_ms.store(60_000, std::sync::atomic::Ordering::Relaxed);
+
+    for (boot, ancestors, ignore_other_clusters, is_reported) in [
+        (2, vec![], false, true),
+        (3, vec![], true, false),
+        (4, vec![LOST.to_owned()], false, false),
+    ] {
+        let own = depot.list(HISTORY).await.unwrap().into_iter().map(|object| object.name);
+        depot.delete(&own.collect::<Vec<_>>()).await.unwrap();
+        let spool = tempfile::tempdir().unwrap();
+        let settings = KeeperSettings {
+            ancestors,
+            ignore_other_clusters,
+            ..settings(spool.path())
+        };
+        let node = keeper(&plant, (1, boot), depot.clone(), settings);
+        if is_reported {
+            assert!(problem_reported(&node, ProblemKind::Unrestored).await.contains(LOST));
+        }
+        let found = super::unrestored::find(&node.desk, &history()).await.unwrap();
+        assert_eq!(found.is_some(), is_reported, "boot {boot}");
+    }
 }
 
 #[tokio::test]

@@ -48,7 +48,7 @@ impl Lineage {
         });
         // Earlier versions recorded no ancestors. A cluster that they restored descends from the clusters with its id
         // that had stopped before it started.
-        if bases.iter().any(|base| base.position.term >= RESTORED_TERM_MIN) {
+        if bases.iter().any(is_restored) {
             for other in histories(depot, Some(history.cluster_id())).await? {
                 if other != *history && last_write(depot, &other).await? < lineage.started {
                     lineage.ancestors.push(other.folder);
@@ -67,6 +67,11 @@ impl Lineage {
     pub fn has_replaced(&self, last_write: Timestamp, at: Timestamp) -> bool {
         last_write < self.started || last_write.plus_millis(INACTIVE_MS) < at
     }
+}
+
+/// Whether a restored cluster wrote this full backup.
+pub(crate) fn is_restored(base: &BaseName) -> bool {
+    base.position.term >= RESTORED_TERM_MIN
 }
 
 /// Whether one backup descends from the other, or both from a third.

@@ -22,7 +22,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 pub use shard_reader::{AccessReport, ShardReader};
 
 use crate::depot::{Depot, DepotError};
-use crate::erasure::{erasures, Erasures};
+use crate::erasure::Erasures;
 use crate::format::base::BaseReader;
 use crate::format::end_of;
 use crate::layout::History;
@@ -122,7 +122,7 @@ impl Order {
     /// See [`RestoreError`]; what was written is of no use then.
     pub async fn restore(&self, work: &Path, progress: &Arc<Progress>) -> Result<Restored, RestoreError> {
         let mut source = RestoreSource::open(self).await?;
-        let erased = Arc::new(erasures(&self.depot, &self.history).await?);
+        let erased = Arc::new(self.all_erasures(work).await?);
         let lineage = Lineage::read(&self.depot, &self.history).await?;
         let mut attempt = 0;
         loop {
@@ -159,8 +159,7 @@ impl Order {
         progress.read.store(0, Ordering::Relaxed);
         progress.rows.store(0, Ordering::Relaxed);
         let mut warnings = source.warnings();
-        let damaged = erased.damaged.iter();
-        warnings.extend(damaged.map(|error| format!("{error}; the erasure was applied by the name of the record")));
+        warnings.extend(erased.warnings(plan.at));
         let shared = Arc::new(group::Context {
             depot: self.depot.clone(),
             cache: Cache::new(self.depot.clone(), copies.clone()),

@@ -45,7 +45,9 @@ impl ShardReader {
 
     /// Damaged or missing objects that the reader has worked around so far.
     pub async fn warnings(&self) -> Vec<String> {
-        self.source.lock().await.warnings()
+        let mut warnings = self.source.lock().await.warnings();
+        warnings.extend(self.erased.warnings(self.at));
+        warnings
     }
 
     /// Replays a shard. Drop the result before reading the next one.
@@ -89,8 +91,33 @@ impl Order {
     /// See [`RestoreError`].
     pub async fn shard_reader(&self, work: &Path) -> Result<ShardReader, RestoreError> {
         let mut reader = self.reader_at(work, self.to).await?;
-        reader.erased = erasures(&self.depot, &self.history).await?;
+        reader.erased = self.all_erasures(work).await?;
         Ok(reader)
+    }
+
+    /// The erasure records in the store, and the erasures that the backup's newest catalog lists.
+    pub(super) async fn all_erasures(&self, work: &Path) -> Result<Erasures, RestoreError> {
+        // The catalog first: a running cluster writes the record before the catalog's entry.
+        let scratch = work.join("erasures");
+        let listed = self.catalog_erasures(&scratch).await;
+        if let Err(error) = std::fs::remove_dir_all(&scratch) {
+            tracing::debug!(%error, "failed to remove the scratch directory of the newest catalog");
+        }
+        let mut all = erasures(&self.depot, &self.history).await?;
+        match listed {
+            Ok(listed) => all.add_unrecorded(listed),
+            // Damage after the restore point may be the reason for the restore.
+            Err(error) => all.catalog_error = Some(error.to_string()),
+        }
+        Ok(all)
+    }
+
+    async fn catalog_erasures(&self, scratch: &Path) -> Result<Vec<(DeviceKey, Timestamp)>, RestoreError> {
+        let newest = self.reader_at(scratch, None).await?;
+        // Nothing else is read at this point, so a fallback may choose an earlier one.
+        newest.source.lock().await.is_pinned = false;
+        let catalog = newest.read(ShardId::CATALOG).await?;
+        Ok(catalog.erasures()?)
     }
 
     async fn reader_at(&self, work: &Path, to: Option<Timestamp>) -> Result<ShardReader, RestoreError> {

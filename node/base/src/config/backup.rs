@@ -31,6 +31,8 @@ pub struct Backup {
     pub rate_bytes: u64,
     /// What may wait on this node's disk while the depot takes nothing, in bytes.
     pub spool_bytes: u64,
+    /// A new cluster does not report the backup of a stopped cluster in its backup location.
+    pub ignore_other_clusters: bool,
 }
 
 /// How often a backup proves that it can be restored.
@@ -72,6 +74,7 @@ pub fn read(reader: &mut Reader<'_>, directory: &Path, data_dir: &Path) -> Backu
         drill: drill(reader),
         rate_bytes: reader.integer(SECTION, "rate_bytes", Some(32 * MIB), 64 << 10..=1 << 40),
         spool_bytes: reader.integer(SECTION, "spool_bytes", Some(1024 * MIB), 16 * MIB..=1 << 40),
+        ignore_other_clusters: reader.boolean(SECTION, "ignore_other_clusters", false),
     }
 }
 

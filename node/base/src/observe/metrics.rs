@@ -131,9 +131,9 @@ metrics_table! {
     BACKUP_FAILURES Counter "holdfast_backup_failures_total" [] "failures"
         "Times the depot of the backups did not take or give something.";
     BACKUP_PROBLEMS Gauge "holdfast_backup_problems" ["kind"] "problems"
-        "Problems of the backup that this node sees: store, gap, stalled, incomplete, retention or root_key.";
+        "Problems of the backup that this node sees: store, gap, stalled, incomplete, retention, root_key or unrestored.";
     BACKUP_REPAIRS Counter "holdfast_backup_repairs_total" [] "repairs"
-        "Full backups of a shard that this node scheduled because objects were missing or damaged.";
+        "Repairs of missing or damaged backup objects by this node: new full backups and rewritten erasure records.";
     BACKUP_OBJECTS Counter "holdfast_backup_objects_total" ["kind"] "objects"
         "Objects this node has written into the depot: log, base, or reached (how far it came).";
     BACKUP_BYTES Counter "holdfast_backup_bytes_total" ["kind"] "bytes"

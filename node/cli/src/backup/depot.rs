@@ -70,6 +70,14 @@ impl Access {
         })
     }
 
+    /// The node's configuration, if the command uses the backup location and the store that it names.
+    pub fn unchanged_config(&self, place: Option<&str>, dir: &Path) -> Option<config::NodeConfig> {
+        let config = self.configured(place.is_none().then_some(dir)).ok()??;
+        let own = configured::depot(&config)?.place;
+        let is_overridden = self.endpoint.is_some() || self.region.is_some() || self.store_ca.is_some();
+        (!is_overridden && place.is_none_or(|place| place == own)).then_some(config)
+    }
+
     fn configured(&self, dir: Option<&Path>) -> Result<Option<config::NodeConfig>, Failure> {
         let of_cluster = || {
             let directory = Directory::open(dir?).ok()?;

@@ -44,6 +44,9 @@ pub struct Selection {
     /// The devices that matched this expression at the restore point, such as "tags.site = 'north'"
     #[arg(long = "where", value_name = "EXPRESSION", conflicts_with_all = ["device", "devices", "nodes", "base_port"])]
     condition: Option<String>,
+    /// Restore the selected devices although the backup belongs to an unrelated cluster
+    #[arg(long)]
+    pub allow_unrelated_backup: bool,
 }
 
 impl Selection {
@@ -80,6 +83,9 @@ pub async fn run(
     // An unreachable cluster or a wrong token is one error, not one for each device.
     cluster.get("/api/v1/devices?limit=1").await?;
     let (order, node) = moment.resolve(target, (1, false)).await?;
+    if !selection.allow_unrelated_backup {
+        super::lineage::check(&cluster, &order).await?;
+    }
     let work = ScratchDir::create(None, node.as_ref())?;
     let keyring = node.and_then(|config| config.security.keyring);
     let reader = order.shard_reader(work.path()).await.map_err(unrestored)?;

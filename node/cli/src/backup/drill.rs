@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use clap::Args;
 use node_backup::drills::{self, DrillReport};
+use node_backup::pending_drill::{self, PendingDrill};
 use node_backup::restore::{Acknowledged, Compared, Order};
 use node_base::signals::stop_requested;
 use node_base::{clock, stamp};
@@ -44,10 +45,20 @@ pub struct DrillArgs {
 }
 
 pub async fn run(args: DrillArgs, output: Output) -> Result<(), Failure> {
-    let (order, node) = args.moment.resolve(&args.target, (1, true)).await?;
     let mut report = DrillReport {
         at: clock::now(),
         ..DrillReport::default()
+    };
+    let (order, node) = match args.moment.resolve(&args.target, (1, true)).await {
+        Ok(resolved) => resolved,
+        Err(failure) if failure.exit == Exit::Usage => return Err(failure),
+        Err(failure) => {
+            report.problems.push(format!("{}: {}", failure.what, failure.why));
+            if !record_on_node(&args, None, &report) {
+                output::warn("warning: the failure is not recorded, so `cluster status` does not show it");
+            }
+            return Err(failure);
+        }
     };
     let mut progress = Progress::new();
     let key = root_key_file(args.root_key_file.as_deref(), node.as_ref());
@@ -70,7 +81,7 @@ pub async fn run(args: DrillArgs, output: Output) -> Result<(), Failure> {
         Vec::new()
     });
     report.passed = report.problems.is_empty();
-    let recorded = record(&order, &report).await;
+    let recorded = record(&args, &order, &report).await;
     tell(&report, &compared, (&order.history.folder, recorded), output);
     match report.passed {
         true => Ok(()),
@@ -78,9 +89,13 @@ pub async fn run(args: DrillArgs, output: Output) -> Result<(), Failure> {
     }
 }
 
-/// Stores the report in the backup, and returns whether that succeeded. The verdict stands either way.
-async fn record(order: &Order, report: &DrillReport) -> bool {
+/// Stores the report in the backup or else on the node, and returns whether that succeeded. The verdict stands either way.
+async fn record(args: &DrillArgs, order: &Order, report: &DrillReport) -> bool {
     if let Err(error) = drills::write(&order.depot, &order.history, report).await {
+        if record_on_node(args, Some(&order.history.folder), report) {
+            output::warn(&format!("warning: failed to record the result in the backup: {error}"));
+            return true;
+        }
         output::warn(&format!(
             "warning: failed to record the result, so `cluster status` does not show it: {error}"
         ));
@@ -96,6 +111,33 @@ async fn record(order: &Order, report: &DrillReport) -> bool {
         ));
     }
     true
+}
+
+/// Leaves the report for the node on this machine, if the drill was about its backup. Returns whether it did.
+fn record_on_node(args: &DrillArgs, selected: Option<&str>, report: &DrillReport) -> bool {
+    let own = args.moment.own_backup(&args.target);
+    let Some((data_dir, backup)) = own.filter(|(_, own)| selected.is_none_or(|selected| selected == own.as_str()))
+    else {
+        return false;
+    };
+    let report = report.clone();
+    let written = write_pending(&data_dir, &PendingDrill { backup, report });
+    output::warn(&match &written {
+        Ok(()) => "note: the result is recorded on this node, which copies it to the store later".to_owned(),
+        Err(error) => format!("warning: failed to write the result to {}: {error}", data_dir.display()),
+    });
+    written.is_ok()
+}
+
+fn write_pending(data_dir: &Path, pending: &PendingDrill) -> std::io::Result<()> {
+    // Temporary files are hidden too.
+    let file = tempfile::NamedTempFile::new_in(data_dir)?;
+    serde_json::to_writer(file.as_file(), pending)?;
+    if let Some(owner) = FileOwner::of(data_dir) {
+        owner.assign(file.path())?;
+    }
+    file.persist(data_dir.join(pending_drill::FILE))?;
+    Ok(())
 }
 
 async fn try_out(

@@ -7,6 +7,7 @@ mod device_writer;
 mod devices;
 mod drill;
 mod generation;
+mod lineage;
 mod list;
 mod moment;
 mod ownership;

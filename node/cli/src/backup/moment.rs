@@ -1,11 +1,12 @@
 //! What a restore is asked for: a depot, one of its histories, a time; and how it tells of its progress.
 
 use std::future::Future;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_backup::current_name;
 use node_backup::restore::{Order, Progress as Read, RestoreError};
 use node_base::clock;
 use node_base::config::NodeConfig;
@@ -105,6 +106,21 @@ impl Moment {
             nodes,
         };
         Ok((order, opened.node))
+    }
+
+    /// The data directory of the node on this machine and the name of its backup, if the command is about that backup.
+    /// Does not access the store.
+    pub fn own_backup(&self, target: &Target) -> Option<(PathBuf, String)> {
+        let place = self.to.iter().find_map(|to| match to {
+            To::Depot(place) => Some(place.as_str()),
+            To::Time(_) => None,
+        });
+        let config = self
+            .access
+            .unchanged_config(self.from.as_deref().or(place), &target.dir)?;
+        let name = current_name::read(&config.node.data_dir)?;
+        let is_own = self.name.as_ref().is_none_or(|selected| *selected == name);
+        is_own.then_some((config.node.data_dir, name))
     }
 
     pub fn config(&self) -> Option<&Path> {

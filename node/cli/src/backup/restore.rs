@@ -59,6 +59,12 @@ pub async fn run(args: RestoreArgs, output: Output) -> Result<(), Failure> {
         let source = (&args.moment, args.root_key_file.as_deref());
         return devices::run(&args.devices, source, &args.target, output).await;
     }
+    if args.devices.allow_unrelated_backup {
+        return Err(
+            Failure::new(Exit::Usage, "--allow-unrelated-backup applies to a restore of devices")
+                .advise("select them with --device, --devices or --where"),
+        );
+    }
     if args.target.url.is_some() && std::env::var_os("HOLDFAST_URL").is_none() {
         return Err(Failure::new(Exit::Usage, "--url names a running cluster")
             .because("a restore makes a new one")

@@ -109,14 +109,14 @@ impl BackupSeen {
         let problems = self.problems.iter();
         let problems = problems.filter(|problem| problem.kind != "store" || self.trouble.is_none());
         worries.extend(problems.map(|problem| Worry {
-            serious: false,
+            serious: problem.kind == "unrestored",
             what: problem.message.clone(),
             advice: problem.advice.clone(),
             ..Worry::default()
         }));
         if let Some(drill) = self.last_drill.as_ref().filter(|drill| !drill.passed) {
             worries.push(Worry {
-                serious: false,
+                serious: true,
                 what: format!("the restore drill of {} failed{}", drill.at, drill.cause()),
                 advice: "run `holdfast backup verify`, then `holdfast backup drill`".to_owned(),
                 ..Worry::default()
@@ -125,7 +125,7 @@ impl BackupSeen {
         if self.drill_overdue {
             let since = self.last_passed.as_ref().map_or("the backup began", |drill| &drill.at);
             worries.push(Worry {
-                serious: false,
+                serious: true,
                 what: format!("the restore drill is overdue: none has passed since {since}"),
                 advice: "run `holdfast backup drill --config FILE` on a node".to_owned(),
                 ..Worry::default()
@@ -164,12 +164,6 @@ mod tests {
                 "no node is writing",
             ),
             (r#"{"depot":null}"#, 0, ""),
-            (
-                r#"{"depot":"/b","restorable":"x","last_drill":{"at":"monday","passed":false}}"#,
-                1,
-                "of monday failed",
-            ),
-            (r#"{"depot":"/b","restorable":"x","drill_overdue":true}"#, 1, "overdue"),
         ] {
             let worries = seen(text).worries();
             assert_eq!(worries.len(), count, "{text}: {worries:?}");
@@ -179,6 +173,24 @@ mod tests {
             );
         }
         assert!(seen(stuck).worries()[0].advice.contains("the depot is full"));
+    }
+
+    #[test]
+    fn a_failed_or_overdue_drill_and_a_missed_restore_are_serious() {
+        for (fields, part) in [
+            (r#""last_drill":{"at":"monday","passed":false}"#, "of monday failed"),
+            (r#""drill_overdue":true"#, "overdue"),
+            (
+                r#""problems":[{"kind":"unrestored","message":"not restored","advice":""}]"#,
+                "not restored",
+            ),
+        ] {
+            let worries = seen(&format!(r#"{{"depot":"/b","restorable":"x",{fields}}}"#)).worries();
+            assert!(
+                matches!(&worries[..], [worry] if worry.serious && worry.what.contains(part)),
+                "{worries:?}"
+            );
+        }
     }
 
     #[test]
