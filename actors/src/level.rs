@@ -31,6 +31,10 @@ impl Level {
     pub const DEAD_LETTERS: Self = Self(2);
     /// Devices have alarms, and remember what rules gather.
     pub const RULES: Self = Self(1);
+    /// Expressions have `CAST`, `abs` and array indexes.
+    pub const CASTS: Self = Self(2);
+    /// Alarms can be cleared by hand, and follow an edit of their rule's severity and destinations.
+    pub const ALARM_EDITS: Self = Self(2);
     /// Nodes report the readings that a rule could not evaluate.
     pub const UNEVALUATED: Self = Self(2);
     /// The catalog stores tables of more than 1 MiB.

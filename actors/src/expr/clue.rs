@@ -4,6 +4,7 @@
 //! with one is never ruled out by its text.
 
 use super::functions::Function;
+use super::path::index_of;
 use super::prints::{Place, Print};
 use super::{Comparison, Expr, Is, Literal, Name, Node, Root};
 use crate::device::{Section, MODEL};
@@ -115,6 +116,8 @@ impl Name {
     fn member(&self) -> Option<&str> {
         match self.root {
             Root::Model => Some(MODEL),
+            // The index does not cover the items of arrays.
+            _ if self.steps.iter().skip(1).any(|step| index_of(step).is_some()) => None,
             _ => self.steps.last().map(String::as_str),
         }
     }

@@ -63,7 +63,7 @@ pub fn value_of<'a>(view: &'a DeviceView, documents: &'a [Option<Json>; 3], name
             let document = documents[section].as_ref().ok_or(Unread(name.root))?;
             let found = match name.root {
                 Root::Model => document.get(MODEL),
-                _ => name.steps.iter().try_fold(document, |json, step| json.get(step)),
+                _ => super::lookup(document, &name.steps),
             };
             Value::of_json(found)
         }

@@ -9,7 +9,7 @@ struct EventFacts<'a>(&'a Json);
 impl Subject for EventFacts<'_> {
     fn value(&self, name: &Name) -> Result<Value<'_>, Unread> {
         let found = match name.root {
-            Root::Event => name.steps.iter().try_fold(self.0, |json, step| json.get(step)),
+            Root::Event => super::lookup(self.0, &name.steps),
             _ => None,
         };
         Ok(Value::of_json(found))

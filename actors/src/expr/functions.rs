@@ -2,6 +2,7 @@
 
 use serde_json::Value as Json;
 
+use super::cast::CastType;
 use super::names::{near, shown, Kind};
 use super::version::Version;
 use super::{Aggregate, Literal, Node, Number, Subject, Unread, Value, Words};
@@ -22,14 +23,17 @@ pub enum Function {
     IsBool,
     IsObject,
     IsArray,
+    Abs,
+    /// Has a syntax of its own.
+    Cast(CastType),
 }
 
 use Function::{
-    Coalesce, Contains, EndsWith, IsArray, IsBool, IsDefined, IsNumber, IsObject, IsText, Length, Lower, StartsWith,
-    Upper, Version as ToVersion,
+    Abs, Cast, Coalesce, Contains, EndsWith, IsArray, IsBool, IsDefined, IsNumber, IsObject, IsText, Length, Lower,
+    StartsWith, Upper, Version as ToVersion,
 };
 
-const ALL: [(&str, Function); 14] = [
+const ALL: [(&str, Function); 15] = [
     ("lower", Lower),
     ("upper", Upper),
     ("length", Length),
@@ -44,6 +48,7 @@ const ALL: [(&str, Function); 14] = [
     ("is_bool", IsBool),
     ("is_object", IsObject),
     ("is_array", IsArray),
+    ("abs", Abs),
 ];
 
 /// Azure's words for some of them.
@@ -64,6 +69,7 @@ impl Function {
             return Ok(function);
         }
         let mut known = ALL.map(|(name, _)| name).to_vec();
+        known.push("cast");
         if words == Words::Rule {
             known.extend(Aggregate::names());
         }
@@ -81,8 +87,9 @@ impl Function {
 
     pub fn kind(self) -> Kind {
         match self {
-            Lower | Upper => Kind::Text,
-            Length => Kind::Number,
+            Lower | Upper | Cast(CastType::Text) => Kind::Text,
+            Length | Abs | Cast(CastType::Number) => Kind::Number,
+            Cast(CastType::Boolean) => Kind::Bool,
             Coalesce => Kind::Unknown,
             ToVersion => Kind::Version,
             StartsWith | EndsWith | Contains | IsDefined | IsText | IsNumber | IsBool | IsObject | IsArray => {
@@ -94,7 +101,7 @@ impl Function {
     /// Whether it comes to NULL where one of those that it is given does.
     pub fn is_strict(self) -> bool {
         match self {
-            Lower | Upper | Length | StartsWith | EndsWith | Contains | ToVersion => true,
+            Lower | Upper | Length | StartsWith | EndsWith | Contains | ToVersion | Abs | Cast(_) => true,
             Coalesce | IsDefined | IsText | IsNumber | IsBool | IsObject | IsArray => false,
         }
     }
@@ -119,6 +126,7 @@ impl Function {
             (ToVersion, [Node::Literal(Literal::Number(number))]) => {
                 Err(format!("a version is given as text: version('{number}')"))
             }
+            (Abs, [Node::Literal(Literal::Text(_) | Literal::Bool(_))]) => Err("abs takes a number".to_owned()),
             _ => Ok(()),
         }
     }
@@ -144,6 +152,14 @@ impl Function {
                     Lower => Value::Text(text.to_lowercase().into()),
                     Upper => Value::Text(text.to_uppercase().into()),
                     _ if Version::read(&text).is_some() => Value::Version(text),
+                    _ => Value::Null,
+                });
+            }
+            Cast(to) => return Ok(to.convert(first)),
+            Abs => {
+                return Ok(match first {
+                    Value::Number(Number::Whole(whole)) => Value::Number(Number::Whole(whole.abs())),
+                    Value::Number(Number::Double(double)) => Value::Number(Number::Double(double.abs())),
                     _ => Value::Null,
                 });
             }

@@ -88,7 +88,7 @@ impl Body {
                 (&values[members?.iter().position(|known| known == first)?], rest)
             }
         };
-        steps.iter().try_fold(json, |json, step| json.get(step))
+        super::lookup(json, steps)
     }
 }
 

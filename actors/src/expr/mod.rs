@@ -5,6 +5,7 @@
 //! a value an evaluation reads. For people: `docs/reference/expressions.md`.
 
 mod aggregate;
+mod cast;
 mod clue;
 mod device;
 mod diagnosis;
@@ -16,6 +17,7 @@ mod members;
 mod names;
 mod number;
 mod parse;
+mod path;
 mod pattern;
 mod prints;
 mod terms;
@@ -35,10 +37,12 @@ pub use formula::Gathered;
 pub use members::{Body, Members};
 pub use names::{Name, Root, Words};
 pub use number::Number;
+pub use path::lookup;
 pub use prints::Print;
 pub use terms::Terms;
 pub use value::Value;
 
+use crate::level::Level;
 use functions::Function;
 use math::Math;
 use pattern::Pattern;
@@ -49,6 +53,11 @@ pub const TEXT_BYTES_MAX: usize = 2048;
 pub const DEPTH_MAX: usize = 32;
 /// Names, values, comparisons, functions and what joins them.
 pub const NODES_MAX: usize = 256;
+
+/// Why an expression is refused while the cluster is below its [`Expr::level`].
+pub const UPGRADE_NEEDED: &str =
+    "CAST, abs() and array indexes need every node to be upgraded; finish the upgrade with \
+                                  `holdfast cluster upgrade --finish`";
 
 /// A condition that is true, false or NULL of a subject. Its text (`Display`) is read as the same condition.
 #[derive(Clone, Debug, PartialEq)]
@@ -170,6 +179,23 @@ impl Expr {
     /// How often an evaluation may read through what it is given, at most.
     pub fn weight(&self) -> usize {
         self.0.weight()
+    }
+
+    /// The feature level from which every node can parse it.
+    pub fn level(&self) -> Level {
+        let mut level = Level::FIRST;
+        self.0.walk(&mut |node| {
+            let is_new = match node {
+                Node::Call(function, _) => matches!(function, Function::Abs | Function::Cast(_)),
+                Node::Name(name) => name.steps.iter().any(|step| path::is_subscript(step)),
+                _ => false,
+            };
+            if is_new {
+                level = Level::CASTS;
+            }
+            true
+        });
+        level
     }
 
     /// True where both are.

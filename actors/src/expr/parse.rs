@@ -2,12 +2,15 @@
 //!
 //! Goes over the text once and never back, so that its cost is that of the text.
 
+use super::cast::CastType;
 use super::functions::Function;
 use super::math::Math;
 use super::names::Kind;
+use super::path;
 use super::token::{fail, tokens, Token};
 use super::{
-    Aggregate, BadExpr, Comparison, Is, Literal, Name, Node, Pattern, Words, DEPTH_MAX, NODES_MAX, TEXT_BYTES_MAX,
+    Aggregate, BadExpr, Comparison, Is, Literal, Name, Node, Number, Pattern, Words, DEPTH_MAX, NODES_MAX,
+    TEXT_BYTES_MAX,
 };
 
 #[derive(Clone, Copy)]
@@ -77,6 +80,9 @@ pub fn names(text: &str, words: Words) -> Parsed<Vec<Name>> {
     loop {
         let at = parser.at();
         let steps = parser.steps()?;
+        if matches!(words, Words::Device | Words::Azure) && steps.iter().any(|step| path::is_subscript(step)) {
+            return Err(parser.fail(at, "an array index is not allowed here; name the whole array"));
+        }
         names.push(words.listed(&steps).map_err(|reason| parser.fail(at, reason))?);
         if !parser.sign(",") {
             break;
@@ -459,6 +465,9 @@ impl<'a> Parser<'a> {
         if let Some(what) = Aggregate::named(&name).filter(|_| self.words == Words::Rule) {
             return self.aggregate(at, what);
         }
+        if name.eq_ignore_ascii_case("cast") {
+            return self.cast(at);
+        }
         let function = Function::named(&name, self.words).map_err(|reason| self.fail(at, reason))?;
         self.expect("(")?;
         let mut given = Vec::new();
@@ -478,6 +487,23 @@ impl<'a> Parser<'a> {
         self.part(at, function.kind(), Node::Call(function, given))
     }
 
+    /// `CAST(body.t AS number)`
+    fn cast(&mut self, at: usize) -> Parsed<Part> {
+        self.expect("(")?;
+        let of = self.deeper(Self::any)?.node;
+        if !self.word("as") {
+            return Err(self.expected("AS and a type, as in CAST(x AS number)"));
+        }
+        let to = match self.peek() {
+            Token::Word(name) => CastType::named(name),
+            _ => None,
+        };
+        let function = Function::Cast(to.ok_or_else(|| self.expected("number, text or boolean"))?);
+        self.take();
+        self.expect(")")?;
+        self.part(at, function.kind(), Node::Call(function, vec![of]))
+    }
+
     fn aggregate(&mut self, at: usize, what: Aggregate) -> Parsed<Part> {
         self.expect("(")?;
         let of = match what {
@@ -495,7 +521,7 @@ impl<'a> Parser<'a> {
         self.part(at, what.kind(), Node::Aggregate(what, Box::new(of), 0))
     }
 
-    /// `tags.site`, `tags."floor-2"`, `tags['floor-2']`
+    /// `tags.site`, `tags."floor-2"`, `tags['floor-2']`, `body[0].v`
     fn name(&mut self) -> Parsed<Part> {
         let at = self.at();
         let steps = self.steps()?;
@@ -512,9 +538,14 @@ impl<'a> Parser<'a> {
             self.take();
             steps.push(step);
             while self.sign("[") {
-                let Token::Text(step) = self.peek().clone() else {
-                    return Err(self.expected("the next part of the name between ' and '"));
+                let sign: i128 = if self.sign("-") { -1 } else { 1 };
+                let step = match self.peek() {
+                    Token::Text(step) if sign > 0 => Some(step.clone()),
+                    Token::Number(Number::Whole(index)) => i32::try_from(sign * index).ok().map(path::subscript),
+                    _ => None,
                 };
+                let step =
+                    step.ok_or_else(|| self.expected("an array index, or the next part of the name between ' and '"))?;
                 self.take();
                 self.expect("]")?;
                 steps.push(step);

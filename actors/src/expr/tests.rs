@@ -219,6 +219,53 @@ fn expressions_come_to_what_sql_says() {
 }
 
 #[test]
+fn casts_abs_and_array_indexes_are_evaluated() {
+    check(
+        Words::Device,
+        &[
+            ("tags.roles[0] = 'pump' AND tags.roles[-1] = 4", TRUE),
+            ("tags.roles.1 = 'spare' AND tags.4 = 'four'", TRUE),
+            ("tags.roles[3] = 4 OR tags.roles[-4] = 4 OR tags.site[0] = 'n'", None),
+            ("CAST(' 95.5' AS number) > 80 AND cast('1e3' as FLOAT) = 1000", TRUE),
+            ("CAST(tags.site AS number) = 0 OR CAST('NaN' AS number) = 0", None),
+            (
+                "CAST(tags.floor AS text) = '3' AND CAST(tags.spare AS number) = 0",
+                TRUE,
+            ),
+            ("CAST('ON' AS boolean) AND NOT CAST(0 AS boolean)", TRUE),
+            ("CAST(tags.roles AS text) = ''", None),
+            (
+                "abs(-2.5) = desired.interval AND abs(desired.low) = 9223372036854775808",
+                TRUE,
+            ),
+            ("abs(tags.site) > 0", None),
+        ],
+    );
+    for (text, part) in [
+        ("CAST(tags.a) = 1", "expected AS"),
+        ("CAST(tags.a AS integer) = 1", "number, text or boolean"),
+        ("CAST(tags.a AS text) = 1", "never true"),
+        ("tags.a[1.5] = 1", "an array index"),
+        ("tags.a[99999999999] = 1", "an array index"),
+    ] {
+        let error = Expr::parse(text, Words::Device).expect_err(text);
+        assert!(error.reason.contains(part), "{text}: {error}");
+    }
+}
+
+#[test]
+fn only_syntax_that_older_nodes_cannot_parse_needs_level_two() {
+    for (text, level) in [
+        ("tags.a.0 = 1 AND tags['b'] = 2", 0),
+        ("NOT tags.a[0] = 1", 2),
+        ("connected OR abs(tags.a) > 1", 2),
+        ("lower(CAST(tags.a AS text)) = 'x'", 2),
+    ] {
+        assert_eq!(Expr::parse(text, Words::Device).unwrap().level().0, level, "{text}");
+    }
+}
+
+#[test]
 fn azures_words_mean_the_same() {
     check(
         Words::Azure,

@@ -2,7 +2,9 @@
 
 use std::fmt::{self, Display, Formatter, Write as _};
 
+use super::functions::Function;
 use super::parse::is_keyword;
+use super::path::is_subscript;
 use super::{Comparison, Expr, Is, Literal, Name, Node, Root};
 
 impl Display for Expr {
@@ -104,6 +106,11 @@ impl Display for Node {
             }
             Self::All(nodes) => list(f, nodes, " AND ", NOT),
             Self::Any(nodes) => list(f, nodes, " OR ", ALL),
+            Self::Call(Function::Cast(to), given) => {
+                f.write_str("CAST(")?;
+                list(f, given, ", ", ANY)?;
+                write!(f, " AS {})", to.name())
+            }
             Self::Call(function, given) => {
                 write!(f, "{}(", function.name())?;
                 list(f, given, ", ", ANY)?;
@@ -130,6 +137,7 @@ impl Display for Name {
             let is_plain = step.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') && !step.is_empty();
             match is_plain && !is_keyword(step) {
                 true => write!(f, ".{step}"),
+                false if is_subscript(step) => f.write_str(step),
                 false => write!(f, ".\"{}\"", step.replace('"', "\"\"")),
             }
         })

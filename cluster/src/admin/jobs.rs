@@ -50,6 +50,9 @@ impl AdminRequest for Box<CreateJob> {
                 "a node of an older version is in the cluster, which knows no jobs; `holdfast cluster status` names it";
             return Err(denied(DeniedKind::Conflict, reason));
         }
+        if *admin.level.borrow() < self.expression_level() {
+            return Err(denied(DeniedKind::Conflict, actors::expr::UPGRADE_NEEDED));
+        }
         let by = admin.by.as_ref().map(|by| by.who.clone()).unwrap_or_default();
         let now = admin.clock.now();
         for _ in 0..ATTEMPTS {
@@ -98,6 +101,19 @@ impl AdminRequest for Box<CreateJob> {
 }
 
 impl CreateJob {
+    /// The feature level from which every node can parse its conditions.
+    pub fn expression_level(&self) -> Level {
+        let target = match &self.plan.target {
+            Target::Where(condition) | Target::Group { condition, .. } => Some(condition),
+            _ => None,
+        };
+        let settings = self.configuration.as_ref().and_then(|put| put.settings.as_ref());
+        let texts = [target, self.plan.done_when.as_ref(), settings.map(|it| &it.condition)];
+        let texts = texts.into_iter().flatten();
+        let conditions = texts.filter_map(|text| crate::catalog::plan::condition(text).ok().flatten());
+        conditions.map(|condition| condition.level()).max().unwrap_or_default()
+    }
+
     /// The job of the same notice. A job is written only as the next one after those that were looked at here.
     fn made_before(&self, jobs: &Jobs) -> Option<JobId> {
         let notice = |plan: &Plan| match &plan.target {

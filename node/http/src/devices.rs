@@ -384,11 +384,20 @@ pub(super) async fn search(
         limit,
         filter: filter.cloned(),
     };
+    check_level(context, filter.map(Expr::level))?;
     if context.app.backend.level() < Level::EXPRESSIONS && query.to_list().is_none() {
         return Err(must_upgrade());
     }
     let page = context.app.backend.find_devices(query, with_twins, context.left());
     context.finish(page, Ask::Read).await
+}
+
+/// Refuses an expression of this level while some node may be unable to parse it.
+pub(super) fn check_level(context: &Context, needed: Option<Level>) -> Result<(), Problem> {
+    match needed.is_some_and(|needed| context.app.backend.level() < needed) {
+        true => Err(Problem::new(Kind::ClusterConflict, actors::expr::UPGRADE_NEEDED)),
+        false => Ok(()),
+    }
 }
 
 pub(super) fn must_upgrade() -> Problem {

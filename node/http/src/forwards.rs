@@ -160,6 +160,7 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
         },
     };
     let read = wanted.read().map_err(|why| Problem::new(Kind::InvalidBody, why))?;
+    super::devices::check_level(&context, read.condition.as_ref().map(actors::expr::Expr::level))?;
     check_destination(&context, &wanted.to)?;
     if !context.app.backend.has_feeds() {
         let detail = "no feeds are written: feed.keep is 0s, or a node is still to be upgraded";

@@ -268,6 +268,7 @@ pub(super) async fn count(context: &Context, filter: Option<Expr>, by: Vec<Name>
         let detail = format!("by: devices are counted by up to {COUNTED_BY_MAX} names at once");
         return Err(Problem::new(Kind::BadParameter, detail).with("parameter", "by"));
     }
+    super::devices::check_level(context, filter.as_ref().map(Expr::level))?;
     if context.app.backend.level() >= Level::EXPRESSIONS {
         let query = CountQuery {
             tenant: context.tenant,

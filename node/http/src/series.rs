@@ -302,7 +302,7 @@ fn add(all: &mut [Told], rows: &[TelemetryRow], question: &Question) {
             continue;
         };
         for ((_, _, series, not_numbers), name) in all.iter_mut().zip(&question.values) {
-            let found = name.steps[1..].iter().try_fold(&body, |value, step| value.get(step));
+            let found = actors::expr::lookup(&body, &name.steps[1..]);
             match found {
                 None | Some(Value::Null) => {}
                 Some(Value::Number(number)) => series.add(row.enqueued_at, number.as_f64().unwrap_or(f64::NAN)),

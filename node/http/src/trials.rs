@@ -102,6 +102,7 @@ pub async fn post(context: Context, name: web::Path<String>, body: Body) -> Resu
         .of(context.tenant)
         .map(|rules| rules.tables.clone());
     let of = rule.of.clone();
+    super::devices::check_level(&context, of.as_ref().map(actors::expr::Expr::level))?;
     let rule = Arc::new(rule);
     let rules = Arc::new(Rules::new(1, vec![rule.clone()], tables.unwrap_or_default()));
     let mut looking = Looking {

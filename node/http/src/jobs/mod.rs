@@ -132,6 +132,7 @@ async fn rehearse(context: &Context, job: &CreateJob) -> Result<Rehearsal, Probl
         return Ok(rehearsal);
     };
     let filter = condition(text).map_err(|error| Problem::new(Kind::BadFilter, error))?;
+    super::devices::check_level(context, filter.as_ref().map(actors::expr::Expr::level))?;
     let mut after = None;
     loop {
         let query = DeviceQuery {
