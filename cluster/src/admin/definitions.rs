@@ -43,6 +43,12 @@ impl AdminRequest for Box<DefinitionChange> {
         let at = self.about().clone();
         let definitions = admin.definitions.borrow().clone();
         definitions.judge(&self).map_err(refused)?;
+        if let Some(known) = definitions.unchanged_by(&self) {
+            return Ok(Box::new(DefinitionChanged {
+                definition: Definition::clone(known),
+                was_known: true,
+            }));
+        }
         let before = definitions.get(&at).cloned();
         if !admin.write(CatalogCommand::Definitions(self)).await? {
             return Err(denied(DeniedKind::Stale, "somebody else changed it; try again"));

@@ -150,6 +150,18 @@ impl Definitions {
         }
     }
 
+    /// The definition that `change` would replace with the same content. Such a change is not written, so that the
+    /// revision stays. The leader asks this before it proposes; replicas apply every change as earlier versions did.
+    pub fn unchanged_by(&self, change: &DefinitionChange) -> Option<&Arc<Definition>> {
+        let DefinitionChange::Put { at, text, .. } = change else {
+            return None;
+        };
+        // Members of an object may come in any order.
+        let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
+        let is_same = |known: &str| known == text || json(known).is_some_and(|known| Some(known) == json(text));
+        self.get(at).filter(|known| is_same(&known.text))
+    }
+
     /// Says what has to be written; `None`: the change was refused.
     pub(super) fn apply(&mut self, change: DefinitionChange) -> Option<DefinitionKey> {
         self.judge(&change).ok()?;
@@ -239,6 +251,28 @@ mod tests {
         assert_eq!(all.judge(&remove), Err(DefinitionRefusal::Missing));
         all.apply(put(at(1, "a"), None)).unwrap();
         assert_eq!(all.get(&at(1, "a")).unwrap().revision, 4, "a number returned");
+    }
+
+    #[test]
+    fn only_a_put_of_the_same_content_is_no_change() {
+        let with = |name: &str, text: &str| DefinitionChange::Put {
+            at: at(1, name),
+            text: text.into(),
+            changed: Timestamp(9),
+            changed_by: "script".into(),
+            if_revision: None,
+        };
+        let mut all = Definitions::default();
+        all.apply(with("a", r#"{"x":1,"y":[1,2]}"#)).unwrap();
+        for (change, is_unchanged) in [
+            (with("a", r#"{"x":1,"y":[1,2]}"#), true),
+            (with("a", r#"{"y": [1, 2], "x": 1}"#), true),
+            (with("a", r#"{"x":1,"y":[2,1]}"#), false),
+            (with("b", r#"{"x":1,"y":[1,2]}"#), false),
+            (DefinitionChange::Remove { at: at(1, "a") }, false),
+        ] {
+            assert_eq!(all.unchanged_by(&change).is_some(), is_unchanged, "{change:?}");
+        }
     }
 
     #[test]
