@@ -77,6 +77,10 @@ pub trait Clock: Send + Sync + 'static {
     fn boot(&self) -> u128 {
         0
     }
+    /// When the node was last known to run before this process, and when this process started. `None`: it is new.
+    fn downtime(&self) -> Option<(Timestamp, Timestamp)> {
+        None
+    }
     /// Where this clock was corrected, so that no correction is taken for time that has passed.
     fn steps(&self) -> Steps {
         Steps::default()

@@ -13,6 +13,8 @@ use actors::rules::{deeds, follow, Alarm, Book, Change, Memo, Rule, RuleAsk, Rul
 use actors::time::{Steps, Timestamp};
 use serde_json::{json, Value};
 
+#[path = "alarms/edits.rs"]
+mod edits;
 #[path = "alarms/groups.rs"]
 mod groups;
 #[path = "alarms/jobs.rs"]

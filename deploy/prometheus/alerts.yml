@@ -411,6 +411,14 @@ groups:
           summary: "Notifications of alarms are not delivered"
           runbook: docs/operations.md#holdfastnotificationsfailing
 
+      - alert: HoldfastRuleReadingsUnevaluated
+        expr: sum by (job, tenant, rule, reason) (increase(holdfast_rule_unevaluated_total{reason!="missing_value"}[15m])) > 0
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Rule {{ $labels.rule }} cannot evaluate some readings: {{ $labels.reason }}"
+          runbook: docs/operations.md#holdfastrulereadingsunevaluated
+
       - alert: HoldfastConfigRefused
         expr: increase(holdfast_config_reloads_total{result="refused"}[15m]) > 0
         for: 0s

@@ -25,6 +25,27 @@ tests:
               description: The others go on as long as two of three run. Another failure would stop shards.
               runbook: docs/operations.md#holdfastnodedown
 
+  - name: a rule that keeps failing to evaluate readings
+    interval: 1m
+    input_series:
+      - series: 'holdfast_rule_unevaluated_total{job="holdfast", instance="a", tenant="default", rule="hot", reason="wrong_type"}'
+        values: '1+1x45'
+      - series: 'holdfast_rule_unevaluated_total{job="holdfast", instance="a", tenant="default", rule="hot", reason="missing_value"}'
+        values: '1+1x45'
+      - series: 'holdfast_rule_unevaluated_total{job="holdfast", instance="a", tenant="default", rule="hot", reason="late"}'
+        values: '1x5 9x40'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HoldfastRuleReadingsUnevaluated
+        exp_alerts: []
+      - eval_time: 40m
+        alertname: HoldfastRuleReadingsUnevaluated
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: default, rule: hot, reason: wrong_type }
+            exp_annotations:
+              summary: "Rule hot cannot evaluate some readings: wrong_type"
+              runbook: docs/operations.md#holdfastrulereadingsunevaluated
+
   - name: a failover is no alert, a shard without a leader is
     interval: 1s
     input_series:

@@ -401,6 +401,43 @@ def tried() -> None:
     assert http("GET", "/api/v1/alarms")[1]["items"] == []
 
 
+def edited() -> None:
+    """Edits reach a device that sends nothing; unevaluated readings are counted; an alarm is cleared by hand."""
+    hook = NoticeHook()
+    pager(hook)
+    devices = [register(f"{NAME}-{number}") for number in range(6)]
+    document = {"raise": "body.t > 80", "then": [{"webhook": "pager"}]}
+    first = rule("hot", document | {"mode": "shadow"})
+    for device in devices:
+        send(device, b'{"t": "95.5"}')
+        send(device, b'{"t": 95}')
+    assert rule("hot", document | {"mode": "shadow"}) == first
+    counts = http("GET", "/api/v1/rules/hot")[1]["watch"]["unevaluated"]
+    assert [count["reason"] for count in counts] == ["wrong_type"] and counts[0]["count"] >= len(devices), counts
+
+    def is_exported() -> bool:
+        pages = [
+            urllib.request.urlopen(f"http://{node['http']}/metrics", timeout=30).read() for node in CLUSTER["nodes"]
+        ]
+        return any(
+            re.search(rb'holdfast_rule_unevaluated_total\{.*reason="wrong_type".*\} [1-9]', page) for page in pages
+        )
+
+    eventually("the metric counts them", is_exported)
+    rule("hot", document)
+    eventually("the shadow alarms are announced", lambda: len(hook.read()) == len(devices))
+    narrowed = document | {"where": f"id = '{devices[0]}'", "severity": "critical"}
+    rule("hot", narrowed)
+    eventually("one alarm is left", lambda: [alarm["severity"] for alarm in alarms("")] == ["critical"])
+    path = f"/api/v1/alarms/hot:{devices[0]}/clear"
+    assert http("POST", path, b'{"note": "sensor replaced"}')[0] == 204
+    assert http("POST", path)[0] == 404
+    step = alarms("state=cleared&severity=critical")[0]["steps"][-1]
+    assert (step["change"], step["by"], step["note"]) == ("cleared", "config", "sensor replaced"), step
+    expected = {"raised": len(devices) + 1, "cleared": len(devices)}
+    eventually("every alarm has its all-clear", lambda: Counter(notice["change"] for notice in hook.read()) == expected)
+
+
 SCENARIOS: dict[str, Callable[[], None]] = {
     "crossings": crossings,
     "jobs": jobs,
@@ -410,6 +447,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
     "groups": groups,
     "refused": refused,
     "tried": tried,
+    "edited": edited,
 }
 
 if __name__ == "__main__":

@@ -49,3 +49,8 @@ fn a_notice_that_nobody_takes_can_be_sent_again() {
 fn a_rule_can_be_tried_over_what_is_stored() {
     play("tried");
 }
+
+#[test]
+fn edits_apply_to_open_alarms_and_an_alarm_can_be_cleared_by_hand() {
+    play("edited");
+}

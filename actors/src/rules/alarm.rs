@@ -92,6 +92,8 @@ pub enum Change {
     Cleared,
     /// Something that the rule wanted done was refused.
     Refused,
+    /// Its rule's severity or destinations were edited. From [`crate::level::Level::ALARM_EDITS`] on.
+    Edited,
 }
 
 impl Change {
@@ -107,6 +109,7 @@ impl Change {
             Self::Woke => "woke",
             Self::Cleared => "cleared",
             Self::Refused => "refused",
+            Self::Edited => "edited",
         }
     }
 }

@@ -31,6 +31,14 @@ pub enum RuleAsk {
     Settle(Settled),
     /// To the actor that stands for a group.
     Group(GroupVerdict),
+    /// Ends the alarm by hand. From [`crate::level::Level::ALARM_EDITS`] on, like the next.
+    Clear {
+        rule: String,
+        by: String,
+        note: String,
+    },
+    /// As `Tend`; raised alarms also take the severity and the destinations of their edited rules.
+    ApplyEdits,
 }
 
 /// What `ask` changes; see [`follow`] for what time does.
@@ -54,6 +62,8 @@ pub fn decide(
             return Ok(Vec::from_iter(known.then(|| Event::NoticesSettled(settled.clone()))));
         }
         RuleAsk::Group(verdict) => return Ok(judge_group(verdict, (key, state), policy, now)),
+        RuleAsk::ApplyEdits => return Ok(apply_edits((key, state), policy, now)),
+        RuleAsk::Clear { rule, by, note } => (rule, Change::Cleared, by, note),
         RuleAsk::Acknowledge { rule, by, note } => (rule, Change::Acknowledged, by, note),
         RuleAsk::Snooze { rule, by, note, .. } => (rule, Change::Snoozed, by, note),
     };
@@ -65,6 +75,10 @@ pub fn decide(
     let mut judge = Judge::new(&mut memo, (key, &mut state), (rules, &policy.steps), now);
     let mut done = change;
     match ask {
+        RuleAsk::Clear { .. } => {
+            judge.clear_by_hand(rule, by, note);
+            return Ok(judge.events);
+        }
         RuleAsk::Snooze { until, .. } => alarm.snoozed_until = Some(*until).filter(|until| *until > now),
         _ if alarm.acknowledged.is_some() && alarm.over_at.is_none() => return Ok(Vec::new()),
         _ => {
@@ -76,6 +90,19 @@ pub fn decide(
     }
     judge.change(rule, alarm, (done, by, note));
     Ok(judge.events)
+}
+
+fn apply_edits((key, state): (&DeviceKey, &DeviceState), policy: &Policy, now: Timestamp) -> Vec<Event> {
+    let book = &policy.rules;
+    let is_evaluated = !book.disabled.contains(&key.tenant) && !book.may_lack(key.tenant, state.rules.as_deref());
+    let Some(rules) = book.of(key.tenant).filter(|_| is_evaluated) else {
+        return Vec::new();
+    };
+    let (mut state, mut memo) = (state.clone(), Memo::default());
+    let mut judge = Judge::new(&mut memo, (key, &mut state), (rules, &policy.steps), now);
+    judge.apply_edits();
+    judge.update_raised_alarms();
+    judge.events
 }
 
 fn judge_group(

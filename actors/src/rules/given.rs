@@ -140,6 +140,8 @@ pub struct Rule {
     /// It has failed in a way that no rule should, and nobody goes by it on this node.
     aside: AtomicBool,
     pub doubts: Doubts,
+    /// Earlier revisions, the newest first, and whether their windows and timers still hold.
+    pub(super) predecessors: Vec<(u64, bool)>,
     /// Readings that this node could not evaluate.
     pub unevaluated: SkipCounters,
 }
@@ -347,6 +349,7 @@ impl Rule {
             after,
             aside: AtomicBool::new(false),
             doubts: Doubts::default(),
+            predecessors: Vec::new(),
             unevaluated: SkipCounters::default(),
         };
         Ok((given.mode != Mode::Off).then_some(rule))

@@ -2,6 +2,7 @@
 //!
 //! Each step is decided on the device as it is after the one before, and becomes an event.
 
+mod edits;
 mod windows;
 
 use serde_json::json;
@@ -12,7 +13,9 @@ use super::group::is_group;
 use super::scene::{Of, Scene, Seen};
 use super::unevaluated::{self, SkipReason};
 use super::verdict::Verdict;
-use super::{Alarm, AlarmChanged, Change, Head, Memo, On, Owed, Pane, Rule, Rules, Step, Track, TrackMoved, Tracks};
+use super::{
+    Alarm, AlarmChanged, Change, Head, Memo, On, Outages, Owed, Pane, Rule, Rules, Step, Track, TrackMoved, Tracks,
+};
 use crate::audit::cut;
 use crate::device::{apply, DeviceState, Event, Status};
 use crate::expr::Expr;
@@ -27,12 +30,28 @@ pub const RECONNECT_GRACE_MS: u64 = 300_000;
 pub fn follow(
     memo: &mut Memo,
     device: (&DeviceKey, &mut DeviceState),
+    happened: (&[Event], bool),
+    rules: (&Rules, &Steps),
+    now: Timestamp,
+) -> Vec<Event> {
+    follow_after_outages(&Outages::NONE, memo, device, happened, rules, now)
+}
+
+/// As [`follow`], for a shard that was not always available.
+pub fn follow_after_outages(
+    outages: &Outages,
+    memo: &mut Memo,
+    device: (&DeviceKey, &mut DeviceState),
     (happened, is_asked): (&[Event], bool),
     rules: (&Rules, &Steps),
     now: Timestamp,
 ) -> Vec<Event> {
     let mut judge = Judge::new(memo, device, rules, now);
+    judge.outages = outages;
     if judge.state.rules.is_some() {
+        if !judge.memo.knows(judge.rules) {
+            judge.apply_edits();
+        }
         judge.time_passes();
     }
     if is_asked || happened.iter().any(changes_whom_it_concerns) {
@@ -82,6 +101,7 @@ pub(super) struct Judge<'a> {
     state: &'a mut DeviceState,
     rules: &'a Rules,
     steps: &'a Steps,
+    outages: &'a Outages,
     now: Timestamp,
     pub events: Vec<Event>,
 }
@@ -99,6 +119,7 @@ impl<'a> Judge<'a> {
             state,
             rules,
             steps,
+            outages: &Outages::NONE,
             now,
             events: Vec::new(),
         }
@@ -232,12 +253,15 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// When the device will count as silent; `None`: it does. The devices of a tenant that was disabled get time to
-    /// reconnect.
+    /// When the device will count as silent; `None`: it does. Devices get time to reconnect after an outage, and after
+    /// their tenant was disabled.
     fn silent_from(&self, heard_at: Timestamp, silent_ms: u64) -> Option<Timestamp> {
         let grace = self.left(self.rules.tenant_changed, silent_ms.min(RECONNECT_GRACE_MS));
+        let outages = self.outages.after(heard_at);
+        let after_outages = outages.map(|outage| self.left(outage.end, outage.grace_ms(silent_ms)));
         self.left(heard_at, silent_ms)
             .max(grace.filter(|_| self.rules.tenant_changed > heard_at))
+            .max(after_outages.max().flatten())
     }
 
     fn time_passes(&mut self) {
@@ -281,7 +305,7 @@ impl<'a> Judge<'a> {
         let silent_ms = rule.silent_ms.filter(|_| !is_group(&self.key.device));
         if let Some((head, silent_ms)) = self.track(&rule.name).map(|track| track.head).zip(silent_ms) {
             let heard_at = self.heard_at(rule, &head);
-            let is_silent = self.silent_from(heard_at, silent_ms).is_none();
+            let is_silent = self.silent_from(heard_at.max(head.began_at), silent_ms).is_none();
             if is_silent && rule.per.is_some() {
                 let until = head.until.or(Some(self.now));
                 self.move_to(rule, Head { until, ..head }, None);
@@ -456,7 +480,7 @@ impl<'a> Judge<'a> {
         if alarm.shadow {
             return Vec::new();
         }
-        let wanted: Vec<(usize, String)> = match self.rules.get(rule) {
+        let mut wanted: Vec<(usize, String)> = match self.rules.get(rule) {
             Some(rule) => {
                 let is_told = |place: usize, is_destination: bool| match change {
                     Change::Raised => place < rule.then.len(),
@@ -478,6 +502,9 @@ impl<'a> Judge<'a> {
             None if change == Change::Cleared => alarm.told.iter().map(ToString::to_string).enumerate().collect(),
             None => Vec::new(),
         };
+        if change == Change::Cleared {
+            edits::add_former_destinations(&mut wanted, alarm);
+        }
         let last = self
             .state
             .rules
@@ -545,7 +572,10 @@ impl<'a> Judge<'a> {
             None => alarm.is_none(),
         };
         let silence = rule.silent_ms.filter(|_| is_awaited);
-        let silence = silence.map(|silent_ms| self.silent_from(self.heard_at(rule, head), silent_ms).unwrap_or(now));
+        let silence = silence.map(|silent_ms| {
+            let heard_at = self.heard_at(rule, head).max(head.began_at);
+            self.silent_from(heard_at, silent_ms).unwrap_or(now)
+        });
         let snoozed = alarm.and_then(|alarm| alarm.snoozed_until);
         let wanted = [held, window, silence, snoozed].into_iter().flatten().min()?;
         // To look too early does no harm, and each message would move it otherwise.

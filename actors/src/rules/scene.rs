@@ -44,6 +44,11 @@ impl Memo {
         self.0.is_none()
     }
 
+    /// Whether the device was last looked at with these rules.
+    pub(super) fn knows(&self, rules: &Rules) -> bool {
+        self.0.as_ref().is_some_and(|known| known.mark.rules == rules.version)
+    }
+
     /// `None`: the device is not registered.
     pub(super) fn of(&mut self, id: &DeviceId, state: &DeviceState, rules: &Rules) -> Option<&Known> {
         let registration = state.registration.as_ref()?;
@@ -177,7 +182,7 @@ impl<'a> Seen<'a> {
     pub fn value(&self, steps: &[String]) -> Value<'_> {
         let (recorded, body, members) = match self {
             Self::Other(told) => {
-                return Value::of_json(steps.iter().try_fold(told, |json, step| json.get(step)));
+                return Value::of_json(crate::expr::lookup(told, steps));
             }
             Self::Telemetry {
                 recorded,

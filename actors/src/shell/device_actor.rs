@@ -16,7 +16,7 @@ use super::spawn::{DeviceTask, Spawn};
 use crate::device::{answer, apply, decide, Answer, Command, DeviceState, Event, Policy, Refusal, VersionFloor};
 use crate::id::DeviceKey;
 use crate::ports::{Downlink, Journal, ReplyTo, Submission, Ticket};
-use crate::rules::{self, Memo, RuleAsk, Rules as Watched};
+use crate::rules::{self, Memo, Outages, RuleAsk, Rules as Watched};
 use crate::time::{Clock, Timestamp};
 
 /// The signature of [`crate::device::decide`].
@@ -29,11 +29,18 @@ pub struct Rules {
     pub clock: Arc<dyn Clock>,
     /// `device::decide`; tests put one that panics.
     pub decide: Decide,
+    /// Of the host's shard.
+    pub outages: Outages,
 }
 
 impl Rules {
     pub fn new(policy: LivePolicy, clock: Arc<dyn Clock>) -> Self {
-        Self { policy, clock, decide }
+        Self {
+            policy,
+            clock,
+            decide,
+            outages: Outages::NONE,
+        }
     }
 }
 
@@ -204,7 +211,7 @@ impl DeviceActor {
         at: Timestamp,
     ) {
         let known = policy.rules.of(self.slot.key.tenant);
-        let is_asked = matches!(command, Command::Rules(RuleAsk::Tend));
+        let is_asked = matches!(command, Command::Rules(RuleAsk::Tend | RuleAsk::ApplyEdits));
         if (known.is_none() && self.head.rules.is_none()) || (events.is_empty() && !is_asked) {
             return;
         }
@@ -220,7 +227,8 @@ impl DeviceActor {
         let happened = (&events[..], is_asked);
         #[cfg(feature = "planted")]
         let happened = forgetful(&mut self.head, self.memo.is_empty(), happened);
-        let mut followed = rules::follow(
+        let mut followed = rules::follow_after_outages(
+            &self.shared.rules.outages,
             &mut self.memo,
             (&self.slot.key, &mut self.head),
             happened,

@@ -46,6 +46,7 @@ impl Fixture {
             }),
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             decide,
+            outages: crate::rules::Outages::NONE,
         };
         let policy = rules.policy.clone();
         let host = ShardHost::new(HostParts {

@@ -37,6 +37,10 @@ pub struct ClusterClock {
     judge: Mutex<Judge>,
     told: Mutex<BTreeMap<NodeId, Heard>>,
     own: Mutex<Looks>,
+    /// The time that the previous process wrote last.
+    last_run: Option<Timestamp>,
+    /// `steady_ms` at the start of this process.
+    started_ms: u64,
 }
 
 /// How far a clock was ahead of the cluster's time when it was looked at, lately, in milliseconds.
@@ -67,8 +71,11 @@ struct Heard {
 impl ClusterClock {
     /// Goes on from what the node in `dir` knew when it last ran.
     pub fn new(machine: Arc<dyn Clock>, dir: &Path) -> Self {
-        let judge = Judge::begin(kept::read(dir), &*machine);
+        let kept = kept::read(dir);
+        let judge = Judge::begin(kept, &*machine);
         let clock = Self {
+            last_run: kept.map(|kept| kept.time),
+            started_ms: machine.steady_ms(),
             machine,
             offset_ms: AtomicI64::default(),
             settled: AtomicBool::default(),
@@ -172,6 +179,11 @@ impl Clock for ClusterClock {
 
     fn boot(&self) -> u128 {
         self.machine.boot()
+    }
+
+    fn downtime(&self) -> Option<(Timestamp, Timestamp)> {
+        let started = self.started_ms.saturating_add_signed(self.offset_ms.load(Relaxed));
+        Some((self.last_run?, Timestamp(started)))
     }
 
     fn steps(&self) -> Steps {

@@ -1,5 +1,5 @@
-//! Reads rules and tables anew when they change. Tells devices of it that would not notice: those that say nothing, of
-//! which a rule wants to know just that, and those with alarms of rules that are gone.
+//! Reloads rules and tables when they change, and applies the change to devices without waiting for their next message:
+//! to devices that a silence rule selects, and to those with state of a rule that was edited or deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actors::device::Command;
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use actors::level::Level;
 use actors::ports::{CallError, ReplyTo};
 use actors::rules::{Book, Rule, RuleAsk, Table, Track, Tracks};
 use actors::wire::codec;
@@ -39,10 +40,19 @@ pub struct Library {
 impl Library {
     /// What cannot be read was written by another version, and is passed over.
     pub fn read(&mut self, all: &Definitions) -> Book {
-        keep(&mut self.rules, all, DefinitionKind::Rule, |name, revision, text| {
-            Rule::read(name, revision, text)
-        });
-        keep(&mut self.tables, all, DefinitionKind::Table, |_, _, text| {
+        keep(
+            &mut self.rules,
+            all,
+            DefinitionKind::Rule,
+            |name, revision, text, previous| {
+                let rule = Rule::read(name, revision, text)?;
+                Ok(rule.map(|rule| match previous {
+                    Some(previous) => rule.replacing(previous),
+                    None => rule,
+                }))
+            },
+        );
+        keep(&mut self.tables, all, DefinitionKind::Table, |_, _, text, _| {
             Table::read(text).map(Some)
         });
         // Other definitions change as well.
@@ -71,7 +81,7 @@ fn keep<T>(
     read: &mut Read<T>,
     all: &Definitions,
     kind: DefinitionKind,
-    parse: impl Fn(&str, u64, &str) -> Result<Option<T>, String>,
+    parse: impl Fn(&str, u64, &str, Option<&T>) -> Result<Option<T>, String>,
 ) {
     let known: BTreeSet<&DefinitionKey> = all.all(kind).map(|(at, _)| at).collect();
     read.retain(|at, _| known.contains(at));
@@ -82,7 +92,8 @@ fn keep<T>(
         {
             continue;
         }
-        let parsed = parse(&at.2, definition.revision, &definition.text).unwrap_or_else(|reason| {
+        let previous = read.get(at).and_then(|(_, previous)| previous.as_deref());
+        let parsed = parse(&at.2, definition.revision, &definition.text, previous).unwrap_or_else(|reason| {
             tracing::warn!(
                 kind = kind.name(),
                 name = at.2,
@@ -97,8 +108,17 @@ fn keep<T>(
 
 pub struct Keeper {
     cluster: Cluster,
-    /// The term, the rules and the disabled tenants with which all devices of a shard were looked at.
-    done: BTreeMap<ShardId, (u64, u64, BTreeSet<TenantId>)>,
+    /// The last complete pass over each shard's devices, and the version of the definitions that it applied.
+    done: BTreeMap<ShardId, (Pass, u64)>,
+}
+
+/// A shard's devices are visited again when any of this changes.
+#[derive(PartialEq, Eq)]
+struct Pass {
+    term: u64,
+    level: Level,
+    disabled: BTreeSet<TenantId>,
+    book_version: u64,
 }
 
 impl Keeper {
@@ -125,20 +145,33 @@ impl Keeper {
             .map(|handle| (handle.group.role(), handle))
             .filter(|(role, _)| role.leading);
         for (role, handle) in led {
-            let (shard, mark) = (handle.group.shard, (role.term, book.version, book.disabled.clone()));
-            if self.done.get(&shard) == Some(&mark) {
-                continue;
-            }
-            match self.look_at_all(&handle, book).await {
-                Ok(()) => drop(self.done.insert(shard, mark)),
+            let shard = handle.group.shard;
+            let pass = Pass {
+                term: role.term,
+                level: self.cluster.level(),
+                disabled: book.disabled.clone(),
+                book_version: book.version,
+            };
+            let checked = match self.done.get(&shard) {
+                Some((last, _)) if *last == pass => continue,
+                Some((last, checked))
+                    if (last.term, last.level, &last.disabled) == (pass.term, pass.level, &pass.disabled) =>
+                {
+                    *checked
+                }
+                _ => 0,
+            };
+            match self.look_at_all(&handle, book, checked).await {
+                Ok(()) => drop(self.done.insert(shard, (pass, book.defined))),
                 Err(error) => tracing::debug!(%shard, %error, "rules are brought to a shard's devices later"),
             }
         }
     }
 
-    async fn look_at_all(&self, handle: &ShardHandle, book: &Arc<Book>) -> Result<(), CallError> {
+    /// `checked`: rules up to this revision have been applied to all open alarms.
+    async fn look_at_all(&self, handle: &ShardHandle, book: &Arc<Book>, checked: u64) -> Result<(), CallError> {
         barrier(handle).await?;
-        self.tell_who_knows_others(handle, book).await?;
+        self.update_outdated_devices(handle, book, checked).await?;
         for (tenant, rules) in book.enabled_tenants() {
             for rule in rules.all.iter().filter(|rule| rule.silent_ms.is_some()) {
                 self.tell_whom_it_concerns(handle, tenant, rule).await?;
@@ -147,8 +180,17 @@ impl Keeper {
         Ok(())
     }
 
-    /// Devices that remember something of a rule that is gone, or of another one by its name.
-    async fn tell_who_knows_others(&self, handle: &ShardHandle, book: &Arc<Book>) -> Result<(), CallError> {
+    /// Updates the devices that have state of a deleted or edited rule.
+    async fn update_outdated_devices(
+        &self,
+        handle: &ShardHandle,
+        book: &Arc<Book>,
+        checked: u64,
+    ) -> Result<(), CallError> {
+        let ask = match self.cluster.level() >= Level::ALARM_EDITS {
+            true => RuleAsk::ApplyEdits,
+            false => RuleAsk::Tend,
+        };
         let mut after = None;
         loop {
             let (shared, book, from) = (handle.group.shared.clone(), book.clone(), after.take());
@@ -165,16 +207,18 @@ impl Keeper {
                     let (device, tracks) = (keys::parse_rules(key), codec::decode::<Tracks>(value));
                     if let (Some(device), Ok(tracks)) = (device, tracks) {
                         let known = book.of(device.tenant);
-                        let is_gone = |track: &Track| {
+                        let is_outdated = |track: &Track| {
                             let rule = known.and_then(|rules| rules.get(&track.rule));
                             // One that was about devices may be about groups now.
                             let group = track.alarm.as_ref().and_then(|alarm| alarm.group.as_deref());
                             let is_of_group = track.group.is_some() || group.is_some();
-                            rule.is_none_or(|rule| rule.per.is_some() != is_of_group)
+                            rule.is_none_or(|rule| {
+                                rule.per.is_some() != is_of_group || rule.may_be_newer_than(track, checked)
+                            })
                         };
                         let has_due_actions = tracks.has_deferred() && !book.restore().is_paused();
                         if !book.disabled.contains(&device.tenant)
-                            && (has_due_actions || tracks.all.iter().any(is_gone))
+                            && (has_due_actions || tracks.all.iter().any(is_outdated))
                         {
                             found.push(device);
                         }
@@ -184,7 +228,7 @@ impl Keeper {
                 Ok((found, last))
             };
             let (found, next) = self.cluster.running.service.scan(read).await?;
-            tell(handle, found).await?;
+            tell(handle, found, &ask).await?;
             after = next;
             if after.is_none() {
                 return Ok(());
@@ -222,7 +266,7 @@ impl Keeper {
                 Ok((found, page.next))
             };
             let (found, next) = self.cluster.running.service.scan(read).await?;
-            tell(handle, found).await?;
+            tell(handle, found, &RuleAsk::Tend).await?;
             after = next;
             if after.is_none() {
                 return Ok(());
@@ -231,12 +275,12 @@ impl Keeper {
     }
 }
 
-async fn tell(handle: &ShardHandle, devices: Vec<DeviceKey>) -> Result<(), CallError> {
+async fn tell(handle: &ShardHandle, devices: Vec<DeviceKey>, ask: &RuleAsk) -> Result<(), CallError> {
     let asks = devices.into_iter().map(|key| async move {
         let (tx, rx) = oneshot::channel();
         handle.send(ShardMsg::Call {
             key,
-            command: Command::Rules(RuleAsk::Tend),
+            command: Command::Rules(ask.clone()),
             reply: ReplyTo::new(move |result| {
                 let _ = tx.send(result);
             }),

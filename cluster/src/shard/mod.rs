@@ -14,6 +14,7 @@ pub mod fence;
 pub mod journal;
 pub mod live;
 pub mod messages;
+mod outages;
 pub mod packs;
 pub mod presence;
 pub mod proposal_scheduler;

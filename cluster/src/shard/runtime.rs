@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use super::due;
 use super::fence::CatalogFence;
 use super::journal::{Barrier, ShardJournal};
+use super::outages::OutageTracker;
 use super::presence::{GatewayLife, Presence};
 use super::proposal_scheduler::ProposalScheduler;
 use super::rows;
@@ -211,6 +212,7 @@ pub struct Runtime {
     lead: Lead,
     /// Since when this node leads without serving.
     recovering_since_ms: u64,
+    outages: OutageTracker,
     /// Counts the times this node tried to serve; tells late news from current.
     attempt: u64,
     waiting: VecDeque<ShardMsg>,
@@ -256,6 +258,7 @@ impl Runtime {
             role,
             lead: Lead::Following,
             recovering_since_ms: 0,
+            outages: OutageTracker::default(),
             attempt: 0,
             waiting: VecDeque::new(),
             hand_over: None,
@@ -264,6 +267,7 @@ impl Runtime {
             route_seconds: stages::histogram("route"),
             reported: HostCounts::default(),
         };
+        runtime.observe_leader();
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut stop = env.stop.clone();
         let mut taken = Vec::with_capacity(TAKE_MAX);
@@ -326,11 +330,17 @@ impl Runtime {
         }
     }
 
+    fn observe_leader(&mut self) {
+        let (clock, has_leader) = (&self.env.clock, self.role.leader.is_some());
+        self.outages.observe(has_leader, clock.now(), clock.monotonic_ms());
+    }
+
     fn on_role(&mut self, role: Role) {
         (self.env.role_changed)(self.group.shard, &role);
         let (was, is) = (self.role.leading, role.leading);
         let new_term = self.role.term != role.term;
         self.role = role;
+        self.observe_leader();
         if was && (!is || new_term) {
             self.step_down();
         }
@@ -416,6 +426,7 @@ impl Runtime {
         let host = ShardHost::new(HostParts {
             rules: Rc::new(Rules {
                 decide: stages::timed_decide,
+                outages: self.outages.at_takeover(&*env.clock),
                 ..Rules::new(config.policy.clone(), env.clock.clone())
             }),
             journal: journal.clone(),

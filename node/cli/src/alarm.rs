@@ -67,6 +67,9 @@ pub enum AlarmCommand {
         #[arg(long, value_name = "TIME", value_parser = typed::word)]
         until: String,
     },
+    /// End an alarm by hand
+    #[command(after_help = "Example:\n  holdfast alarm clear hot-pump:pump-7 --note \"sensor replaced\"")]
+    Clear(OneAlarm),
     /// List alarms that are over, with what happened to them
     #[command(after_help = "Example:\n  holdfast alarm history --from -7d --rule hot-pump")]
     History(Listed),
@@ -84,6 +87,10 @@ pub async fn run(command: AlarmCommand, output: Output) -> Result<(), Failure> {
         AlarmCommand::Ack(one) => {
             let body = json!({ "note": one.note });
             change(&one, ("acknowledge", body), output, "is acknowledged").await
+        }
+        AlarmCommand::Clear(one) => {
+            let body = json!({ "note": one.note });
+            change(&one, ("clear", body), output, "is cleared").await
         }
         AlarmCommand::Snooze { one, until } => {
             let done = format!("is snoozed: {until}");

@@ -4,6 +4,7 @@ use actix_web::{web, HttpResponse};
 use actors::device::Command;
 use actors::expr::{Expr, Words};
 use actors::id::{DeviceId, DeviceKey};
+use actors::level::Level;
 use actors::rules::{AlarmState, RuleAsk, Severity};
 use cluster::api::{AlarmQuery, AlarmTold};
 use node_base::clock::now;
@@ -109,6 +110,8 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
         cursor.map(|text| DeviceId::parse(text).map_err(|_| bad_param("cursor", text, "`next` of the page before")));
     let condition = params.condition.as_deref().filter(|text| !text.trim().is_empty());
     let condition = condition.map(|text| Expr::parse(text, Words::Device)).transpose();
+    let condition = condition.map_err(bad_filter)?;
+    super::devices::check_level(&context, condition.as_ref().map(Expr::level))?;
     let from = params.from.as_deref().map(|text| moment("from", text, now()));
     let query = AlarmQuery {
         tenant: context.tenant,
@@ -120,10 +123,7 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
         severities: named("severity", params.severity.as_deref(), (&Severity::ALL, Severity::name))?,
         rule: params.rule,
         since: from.transpose()?,
-        filter: condition
-            .map_err(bad_filter)?
-            .map(|condition| condition.to_string())
-            .unwrap_or_default(),
+        filter: condition.map(|condition| condition.to_string()).unwrap_or_default(),
     };
     context.page_room().await?;
     let page = context.app.backend.alarms(query, context.left());
@@ -235,6 +235,28 @@ pub async fn snooze(context: Context, id: web::Path<String>, body: Body) -> Resu
         by: who(&context),
         note: given.note,
     };
+    context.call(&device, Command::Rules(ask), Ask::Write).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+#[utoipa::path(post, path = "/api/v1/alarms/{id}/clear", tag = "alarms", operation_id = "clearAlarm",
+    params(("id" = String, Path, description = "Rule and device, as `hot-pump:pump-7`")), request_body = Option<AcknowledgeBody>,
+    responses((status = 204, description = "The alarm has ended: destinations are notified and `after` runs. If the condition persists, the rule raises a new alarm"),
+        (status = 404, description = "There is no such open alarm"),
+        (status = 409, description = "An upgrade of the cluster is not finished")))]
+pub async fn clear(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+    let given: AcknowledgeBody = match body.bytes.is_empty() {
+        true => AcknowledgeBody::default(),
+        false => body.object(&[JSON])?,
+    };
+    let (rule, device) = of_id(&context, &id)?;
+    if context.app.backend.level() < Level::ALARM_EDITS {
+        let detail = "clearing an alarm needs every node to be upgraded; finish the upgrade with `holdfast cluster \
+                      upgrade --finish`";
+        return Err(Problem::new(Kind::ClusterConflict, detail));
+    }
+    let (by, note) = (who(&context), given.note);
+    let ask = RuleAsk::Clear { rule, by, note };
     context.call(&device, Command::Rules(ask), Ask::Write).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -176,6 +176,7 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/alarms/{id}" { get Token(DevicesRead) => alarms::get }
     "/v1/alarms/{id}/acknowledge" { post Token(TwinsWrite) => alarms::acknowledge }
     "/v1/alarms/{id}/snooze" { post Token(TwinsWrite) => alarms::snooze }
+    "/v1/alarms/{id}/clear" { post Token(TwinsWrite) => alarms::clear }
     "/v1/deliveries" { get Token(DevicesRead) => deliveries::list }
     "/v1/deliveries/{id}" { delete Token(TwinsWrite) => deliveries::drop_one }
     "/v1/deliveries/{id}/replay" { post Token(TwinsWrite) => deliveries::replay }

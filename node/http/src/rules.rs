@@ -155,7 +155,7 @@ pub async fn get(context: Context, name: web::Path<String>) -> Result<HttpRespon
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: only if there is no rule of this name"),
         ("If-Match" = Option<String>, Header, description = "Only if the rule still has this ETag")), request_body = Value,
-    responses((status = 200, description = "Devices go by it from now on. Alarms that are open stay open", body = RuleView),
+    responses((status = 200, description = "The rule applies from now on, also to open alarms. Putting an identical rule changes nothing", body = RuleView),
         (status = 409, description = "There are as many rules as there may be"),
         (status = 412, description = "The rule exists already, or has changed since it was read")))]
 pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
@@ -266,6 +266,7 @@ pub fn read(name: &str, text: &str) -> Result<Option<Rule>, Problem> {
 /// A mistake is found here, and whoever asks must be allowed to do by hand what the rule does.
 fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
     let Some(rule) = read(name, text)? else { return Ok(()) };
+    super::devices::check_level(context, Some(rule.expression_level()))?;
     let tenants = context.app.backend.tenants().borrow().clone();
     let tenant = tenants.get(context.tenant).map_or("", |tenant| &tenant.name);
     let known = context.app.live.destinations();
@@ -317,6 +318,7 @@ fn check_job(context: &Context, rule: &str, text: &str) -> Result<Permission, Pr
         problem.detail.insert_str(0, "job: ");
         problem
     })?;
+    super::devices::check_level(context, Some(job.expression_level()))?;
     Ok(jobs::needs(&job.plan.work))
 }
 

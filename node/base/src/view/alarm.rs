@@ -71,7 +71,7 @@ impl AlarmNotice {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AlarmStep {
     pub at: String,
-    /// `began`, `passed`, `raised`, `latched`, `returned`, `acknowledged`, `snoozed`, `woke`, `cleared` or `refused`.
+    /// `began`, `passed`, `raised`, `latched`, `returned`, `acknowledged`, `snoozed`, `woke`, `edited`, `cleared` or `refused`.
     pub change: &'static str,
     /// Who did it; empty: the rule.
     pub by: String,

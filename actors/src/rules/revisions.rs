@@ -1,0 +1,52 @@
+//! Which state of a rule's earlier revisions still holds after an edit (`docs/adr/0080`).
+//!
+//! A node knows only the revisions that it has read since it started.
+
+use super::{Rule, Track};
+use crate::expr::Expr;
+use crate::level::Level;
+
+/// Earlier revisions that a rule remembers.
+const PREDECESSORS_MAX: usize = 16;
+
+impl Rule {
+    /// Marks it as the revision that replaces `previous`.
+    #[must_use]
+    pub fn replacing(mut self, previous: &Self) -> Self {
+        let is_same = self.gathers_like(previous);
+        let earlier = previous.predecessors.iter().copied();
+        let all = std::iter::once((previous.revision, true)).chain(earlier);
+        let all = all.map(|(revision, was_same)| (revision, was_same && is_same));
+        self.predecessors = all.take(PREDECESSORS_MAX).collect();
+        self
+    }
+
+    /// Whether windows and timers of that revision mean the same in this one; `None`: the revision is unknown.
+    pub fn shares_state_with(&self, revision: u64) -> Option<bool> {
+        let mut known = self.predecessors.iter().copied().chain([(self.revision, true)]);
+        known.find(|(known, _)| *known == revision).map(|(_, is_same)| is_same)
+    }
+
+    /// Whether the track may have to be brought up to date, given that all tracks were at definitions version `checked`.
+    /// A track that holds only an alarm names no revision.
+    pub fn may_be_newer_than(&self, track: &Track, checked: u64) -> bool {
+        (1..self.revision).contains(&track.head.revision) || track.alarm.is_some() && self.revision > checked
+    }
+
+    /// The feature level from which every node can parse its expressions.
+    pub fn expression_level(&self) -> Level {
+        let conditions = [&self.of, &self.seen, &self.raise, &self.clear].into_iter().flatten();
+        let all = conditions.chain(self.shown.iter().map(|(_, part)| part));
+        all.map(Expr::level).max().unwrap_or_default()
+    }
+
+    fn gathers_like(&self, other: &Self) -> bool {
+        self.on == other.on
+            && self.seen == other.seen
+            && self.window == other.window
+            && self.gathered == other.gathered
+            && self.per == other.per
+            && self.late_ms == other.late_ms
+            && self.silent_ms.is_some() == other.silent_ms.is_some()
+    }
+}

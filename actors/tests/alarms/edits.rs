@@ -1,0 +1,309 @@
+//! Edits of a rule, alarms cleared by hand, outages of the server, and readings that cannot be evaluated.
+
+use actors::rules::{follow_after_outages, Outage, Outages, Severity};
+
+use super::*;
+
+impl Story {
+    /// Installs the next revision of the only rule; the device has not seen it yet.
+    fn install(&mut self, text: &Value, knows_previous: bool) {
+        let previous = self.rules.all[0].clone();
+        let revision = previous.revision + 1;
+        let rule = Rule::read(&previous.name, revision, &text.to_string());
+        let rule = rule.unwrap().unwrap();
+        let rule = match knows_previous {
+            true => rule.replacing(&previous),
+            false => rule,
+        };
+        let book = Book::new(revision, [(TenantId::DEFAULT, Arc::new(rule))]);
+        self.rules = book.of(TenantId::DEFAULT).unwrap().clone();
+        self.policy.rules = Arc::new(book);
+    }
+
+    /// Edits the rule and applies it to the device, twice: the second time must change nothing.
+    fn apply_edit(&mut self, text: Value) {
+        self.events.clear();
+        self.install(&text, true);
+        self.ask(Command::Rules(RuleAsk::ApplyEdits));
+        let count = self.events.len();
+        self.ask(Command::Rules(RuleAsk::ApplyEdits));
+        assert_eq!(self.events.len(), count, "{:?}", self.events);
+    }
+
+    fn clear_by_hand(&mut self) {
+        let (rule, by, note) = (self.rules.all[0].name.clone(), "Ada".into(), "replaced".into());
+        self.ask(Command::Rules(RuleAsk::Clear { rule, by, note }));
+    }
+
+    /// All pending notifications, oldest first.
+    fn notifications(&self) -> Vec<String> {
+        let owed = self.state.rules.iter().flat_map(|tracks| &tracks.owed);
+        owed.map(|owed| format!("{} {}", owed.change.name(), owed.to)).collect()
+    }
+
+    fn skip_counts(&self) -> Vec<(&'static str, u64)> {
+        let counts = self.rules.all[0].unevaluated.counts().into_iter();
+        counts.map(|counted| (counted.reason.name(), counted.count)).collect()
+    }
+}
+
+fn with(rule: &Value, key: &str, value: Value) -> Value {
+    let mut rule = rule.clone();
+    rule[key] = value;
+    rule
+}
+
+fn hot() -> Value {
+    json!({ "raise": "body.t > 80", "then": [{ "webhook": "pager" }, { "twin": { "desired": { "fan": "on" } } }] })
+}
+
+#[test]
+fn an_open_shadow_alarm_is_raised_when_its_rule_goes_live() {
+    let mut story = Story::of("hot", with(&hot(), "mode", json!("shadow")));
+    story.heat(95.0);
+    story.apply_edit(hot());
+    assert_eq!(story.notifications(), ["raised webhook/pager"]);
+    assert_eq!(deeds(&story.rules, &story.events).len(), 1);
+    assert!(!story.alarm().unwrap().shadow);
+    // Back in shadow mode, the destination still gets the all-clear.
+    story.apply_edit(with(&hot(), "mode", json!("shadow")));
+    story.heat(20.0);
+    assert_eq!(story.notifications(), ["raised webhook/pager", "cleared webhook/pager"]);
+}
+
+#[test]
+fn a_pending_alarm_follows_hold_severity_and_mode() {
+    let mut story = Story::of("hot", with(&hot(), "hold", json!("1d")));
+    story.heat(95.0);
+    story.wait(MIN);
+    story.apply_edit(
+        json!({ "raise": "body.t > 80", "hold": "2m", "severity": "info", "mode": "shadow",
+        "then": [{ "webhook": "pager" }] }),
+    );
+    story.wait(MIN - SEC);
+    assert_eq!(story.alarm().unwrap().raised_at, None);
+    story.wait(SEC);
+    let alarm = story.alarm().unwrap();
+    assert_eq!((alarm.raised_at, alarm.severity), (Some(story.now), Severity::Info));
+    assert_eq!(story.notifications(), [""; 0]);
+}
+
+#[test]
+fn an_open_alarm_follows_severity_and_destinations() {
+    let mut story = Story::of("hot", hot());
+    story.heat(95.0);
+    story.apply_edit(with(&hot(), "severity", json!("info")));
+    assert_eq!(story.changes(), ["edited"]);
+    assert_eq!(story.notifications().len(), 1, "a lower severity is not announced");
+    let critical = with(&hot(), "severity", json!("critical"));
+    story.apply_edit(critical.clone());
+    assert_eq!(story.alarm().unwrap().severity, Severity::Critical);
+    assert_eq!(deeds(&story.rules, &story.events), [], "device actions ran again");
+    story.apply_edit(with(&critical, "then", json!([{ "webhook": "chat" }])));
+    story.heat(20.0);
+    let expected = [
+        "raised webhook/pager",
+        "raised webhook/pager",
+        "raised webhook/chat",
+        "cleared webhook/chat",
+        "cleared webhook/pager",
+    ];
+    assert_eq!(story.notifications(), expected);
+}
+
+#[test]
+fn a_narrowed_condition_clears_the_alarms_of_excluded_devices() {
+    let narrowed = with(&hot(), "where", json!("tags.kind = 'pump'"));
+    for is_by_message in [false, true] {
+        let mut story = Story::of("hot", hot());
+        story.heat(95.0);
+        story.install(&narrowed, true);
+        match is_by_message {
+            true => story.heat(95.0),
+            false => story.ask(Command::Rules(RuleAsk::ApplyEdits)),
+        }
+        assert_eq!(story.changes(), ["raised", "cleared"]);
+    }
+}
+
+#[test]
+fn a_latched_alarm_ends_when_the_latch_is_removed() {
+    let rule = json!({ "silent": "10s", "latch": true });
+    let mut story = Story::of("quiet", rule.clone());
+    story.wait(MIN);
+    story.heat(20.0);
+    story.apply_edit(with(&rule, "silent", json!("1h")));
+    assert_eq!(story.alarm().unwrap().state().name(), "latched");
+    story.apply_edit(json!({ "silent": "1h" }));
+    assert_eq!(story.changes(), ["cleared"]);
+}
+
+#[test]
+fn silence_counts_from_the_last_message_by_the_new_duration() {
+    let mut story = Story::of("quiet", json!({ "silent": "1d" }));
+    story.heat(20.0);
+    story.wait(4 * SEC);
+    story.apply_edit(json!({ "silent": "10s" }));
+    story.wait(5 * SEC);
+    assert_eq!(story.changes(), [""; 0]);
+    story.wait(SEC);
+    assert_eq!(story.changes(), ["raised"]);
+    story.apply_edit(json!({ "silent": "1m" }));
+    assert_eq!(story.changes(), ["cleared"]);
+    story.wait(50 * SEC);
+    assert_eq!(story.changes(), ["raised"]);
+}
+
+#[test]
+fn a_rule_that_becomes_a_silence_rule_starts_its_timer() {
+    let mut story = Story::of("hot", hot());
+    story.heat(95.0);
+    story.apply_edit(json!({ "silent": "10s" }));
+    story.wait(10 * SEC);
+    assert_eq!(story.changes(), ["cleared", "raised"]);
+}
+
+#[test]
+fn a_window_survives_an_edit_unless_it_gathers_something_else() {
+    let rule = json!({ "window": { "tumbling": "1m" }, "raise": "sum(body.t) > 500" });
+    for (raise, knows_previous, expected) in [
+        ("sum(body.t) > 100", true, &["raised"][..]),
+        ("sum(body.t) > 100", false, &[][..]),
+        ("sum(body.t * 2) > 100", true, &[][..]),
+    ] {
+        let mut story = Story::of("leak", rule.clone());
+        story.heat(90.0);
+        story.install(&with(&rule, "raise", json!(raise)), knows_previous);
+        story.heat(30.0);
+        story.wait(MIN);
+        assert_eq!(story.changes(), expected, "{raise}, {knows_previous}");
+    }
+    // The old sums are not evaluated as those of another value.
+    let mut story = Story::of("leak", rule.clone());
+    story.heat(90.0);
+    story.install(&with(&rule, "raise", json!("sum(body.p) > 10")), true);
+    story.wait(MIN);
+    assert_eq!(story.changes(), [""; 0]);
+}
+
+#[test]
+fn an_alarm_cleared_by_hand_returns_if_its_condition_persists() {
+    let mut story = Story::of("hot", with(&hot(), "latch", json!(true)));
+    story.heat(95.0);
+    story.clear_by_hand();
+    assert_eq!(story.notifications(), ["raised webhook/pager", "cleared webhook/pager"]);
+    story.heat(95.0);
+    assert_eq!(story.changes(), ["raised", "cleared", "raised"]);
+
+    let mut story = Story::of("quiet", json!({ "silent": "1m" }));
+    story.wait(5 * MIN);
+    story.clear_by_hand();
+    story.wait(MIN - SEC);
+    assert_eq!(story.changes(), ["raised", "cleared"]);
+    story.wait(SEC);
+    assert_eq!(story.changes(), ["raised"]);
+    assert_eq!(story.alarm().unwrap().since, Timestamp(START));
+}
+
+#[test]
+fn silence_alarms_wait_for_a_grace_period_after_an_outage() {
+    for (silent, outage_ms, grace_ms) in [
+        ("10s", 15 * SEC, 10 * SEC),
+        ("10m", 8 * MIN, 8 * MIN),
+        ("10m", 60 * MIN, 10 * MIN),
+        ("10m", 3 * SEC, 5 * MIN),
+    ] {
+        let mut story = Story::of("quiet", json!({ "silent": silent }));
+        let end = Timestamp(START + 60 * MIN);
+        let outages = Outages {
+            downtime: Outage {
+                end,
+                duration_ms: outage_ms,
+            },
+            ..Outages::NONE
+        };
+        for (after_ms, is_raised) in [(0, false), (grace_ms - 1, false), (grace_ms, true)] {
+            let device = (&story.key, &mut story.state);
+            let rules = (&*story.rules, &Steps::default());
+            let at = end.plus_millis(after_ms);
+            follow_after_outages(&outages, &mut story.memo, device, (&[], true), rules, at);
+            assert_eq!(story.alarm().is_some(), is_raised, "{silent}, {outage_ms}, {after_ms}");
+        }
+    }
+}
+
+#[test]
+fn unevaluated_readings_are_counted_by_reason() {
+    let raising = |raise: &str| json!({ "raise": raise });
+    let windowed = |raise: &str| json!({ "raise": raise, "window": { "tumbling": "1m" } });
+    let text = || json!({ "t": "95.5" });
+    for (rule, body, expected) in [
+        (raising("body.t > 80"), text(), Some("wrong_type")),
+        (raising("body.t * 2 > 80 OR body.p > 1"), text(), Some("wrong_type")),
+        (raising("body.t"), text(), Some("wrong_type")),
+        (raising("CAST(body.t AS number) > 80"), text(), None),
+        (
+            raising("CAST(body.t AS number) > 80"),
+            json!({ "t": "n/a" }),
+            Some("wrong_type"),
+        ),
+        (raising("body.p > 80"), text(), Some("missing_value")),
+        (
+            raising("body.t > ref.other.max"),
+            json!({ "t": 1 }),
+            Some("missing_table"),
+        ),
+        (
+            raising("body.t > ref.limits.max"),
+            json!({ "t": 1 }),
+            Some("missing_row"),
+        ),
+        (raising("1 / body.t > 80"), json!({ "t": 0 }), Some("arithmetic")),
+        (raising("change(body.t) > 1"), json!({ "t": 0 }), None),
+        (windowed("avg(body.t) > 80 AND count() > 1"), text(), Some("wrong_type")),
+        (windowed("avg(body.t) > 80 OR avg(body.p) > 1"), json!({ "t": 1 }), None),
+        (windowed("avg(body.p) > 80"), text(), Some("missing_value")),
+        (
+            json!({ "raise": "true", "where": "body.t > 1" }),
+            text(),
+            Some("wrong_type"),
+        ),
+        (json!({ "raise": "true", "where": "body.p > 1" }), text(), None),
+    ] {
+        let mut story = Story::of("hot", rule.clone());
+        story.tell("", body.clone(), None);
+        story.tell("", body, None);
+        let expected = Vec::from_iter(expected.map(|reason| (reason, 2)));
+        assert_eq!(story.skip_counts(), expected, "{rule}");
+    }
+    let mut story = Story::of("hot", hot());
+    story.tell("", text(), None);
+    let example = story.rules.all[0].unevaluated.counts().remove(0);
+    let example = (example.device.as_str(), example.detail.as_str());
+    assert_eq!(example, ("pump-1", "body.t is text in body.t > 80"));
+}
+
+#[test]
+fn a_reading_beyond_the_limit_of_rules_is_counted() {
+    let mut story = Story::of("hot", hot());
+    let names: Vec<String> = (0..33).map(|number| format!("hot-{number:02}")).collect();
+    let all: Vec<(&str, Value)> = names.iter().map(|name| (name.as_str(), hot())).collect();
+    (story.rules, story.memo) = (rules(&all), Memo::default());
+    story.heat(95.0);
+    let counts = story.rules.all[32].unevaluated.counts();
+    assert_eq!((counts[0].reason.name(), counts[0].count), ("too_many_rules", 1));
+}
+
+#[test]
+fn senml_records_are_named_by_index() {
+    let pack = json!([{ "n": "temperature", "v": 95 }, { "n": "tilt", "vs": "-12.5" }]);
+    for raise in [
+        "body[0].v > 80",
+        "body.0.v > 80",
+        "abs(CAST(body[-1].vs AS number)) > 10",
+    ] {
+        let mut story = Story::of("hot", json!({ "raise": raise }));
+        story.tell("", pack.clone(), None);
+        assert_eq!(story.changes(), ["raised"], "{raise}");
+    }
+}
