@@ -1,0 +1,265 @@
+//! SUBSCRIBE and UNSUBSCRIBE of a back end, and the offsets at which a subscription starts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use actors::id::DeviceKey;
+use actors::ports::CallError;
+use cluster::api::{FeedCursor, FeedFrom, FeedGroupKey, FeedPart};
+use futures::future::try_join_all;
+use node_base::access::internal_group::MQTT_SESSION;
+use node_base::access::operation::Operation;
+use node_base::clock::now;
+use rmqtt_codec::types::QoS;
+use rmqtt_codec::v5::{SubscribeAckReason, UnsubscribeAckReason};
+
+use super::{Session, DEADLINE, PAUSE};
+use crate::proto::Subscribe;
+use crate::readers::claims::Claim;
+use crate::readers::filter::{self, Filter};
+use crate::readers::source::{cursor_of, Part};
+use crate::reasons::End;
+
+/// Subscriptions of one client.
+const FILTERS_MAX: usize = 64;
+/// How long after connecting a further subscription of a persistent session starts at the session's stored offsets.
+const RESUBSCRIBE_WINDOW: Duration = Duration::from_secs(30);
+
+enum SubscribeError {
+    /// Reported in the SUBACK.
+    Rejected(SubscribeAckReason),
+    Unavailable(CallError),
+}
+
+impl From<SubscribeAckReason> for SubscribeError {
+    fn from(reason: SubscribeAckReason) -> Self {
+        Self::Rejected(reason)
+    }
+}
+
+impl Session<'_> {
+    pub(super) async fn subscribe(&mut self, asked: Subscribe) -> Result<Vec<SubscribeAckReason>, End> {
+        let mut status = Vec::with_capacity(asked.filters.len());
+        for (text, qos) in &asked.filters {
+            let wanted = Filter {
+                text: String::new(),
+                at_least_once: *qos != QoS::AtMostOnce,
+                id: NonZeroU32::new(asked.identifier),
+            };
+            let granted = match wanted.at_least_once {
+                true => SubscribeAckReason::GrantedQos1,
+                false => SubscribeAckReason::GrantedQos0,
+            };
+            status.push(match self.add(text, wanted).await {
+                Ok(()) => granted,
+                Err(SubscribeError::Rejected(reason)) => reason,
+                // Clients reconnect after a disconnection, but few repeat a failed SUBSCRIBE.
+                Err(SubscribeError::Unavailable(error)) => {
+                    tracing::info!(%error, "subscription failed because a shard is unavailable");
+                    return Err(End::Unavailable);
+                }
+            });
+        }
+        Ok(status)
+    }
+
+    async fn add(&mut self, text: &str, wanted: Filter) -> Result<(), SubscribeError> {
+        let (filter, share) = filter::read(text)?;
+        let operation = match share.is_some() || self.reading.lasts {
+            true => Operation::ConsumeInGroup,
+            false => Operation::ReadFeed,
+        };
+        if self.reading.signed.authorize(operation).is_err() {
+            return Err(SubscribeAckReason::NotAuthorized.into());
+        }
+        if !self.backend().has_feeds() {
+            tracing::warn!(
+                "a back end subscribes, and there are no feeds: feed.keep is 0s, or the cluster is being upgraded"
+            );
+            return Err(SubscribeAckReason::ImplementationSpecificError.into());
+        }
+        let wanted = Filter {
+            text: filter.to_owned(),
+            ..wanted
+        };
+        let name = share.unwrap_or_default().to_owned();
+        let count: usize = self.sources.values().map(|source| source.filters.len()).sum();
+        let known = self.sources.get(&name);
+        let is_known = known.is_some_and(|source| source.filters.iter().any(|known| known.text == wanted.text));
+        if count >= FILTERS_MAX && !is_known {
+            return Err(SubscribeAckReason::QuotaExceeded.into());
+        }
+        let needed = self.parts_of(&wanted);
+        match share {
+            Some(_) => self.join(&name, &needed).await,
+            None => self.begin(&needed).await,
+        }
+        .map_err(SubscribeError::Unavailable)?
+        .then_some(())
+        .ok_or(SubscribeAckReason::QuotaExceeded)?;
+        if share.is_none() && !is_known && self.connected_at.elapsed() < RESUBSCRIBE_WINDOW {
+            self.replay(&needed);
+        }
+        let source = self.sources.entry(name).or_default();
+        source.filters.retain(|known| known.text != wanted.text);
+        source.filters.push(wanted);
+        Ok(())
+    }
+
+    /// Clients repeat their subscriptions one by one, and all share the session's offsets. So a further filter reads the
+    /// records again that earlier filters have passed since the session resumed.
+    fn replay(&mut self, needed: &BTreeSet<FeedPart>) {
+        let leap = self.leap();
+        let Some(source) = self.sources.get_mut("") else {
+            return;
+        };
+        for (at, part) in &mut source.parts {
+            let Some(&resumed) = self.resumed.get(at) else { continue };
+            if !needed.contains(at) || part.next <= resumed {
+                continue;
+            }
+            let delivered = self.delivered.entry(*at).or_default();
+            for filter in &source.filters {
+                let until = delivered.entry(filter.text.clone()).or_default();
+                *until = part.next.max(*until);
+            }
+            (part.next, part.leap, part.is_read) = (resumed, leap, false);
+        }
+    }
+
+    fn parts_of(&self, filter: &Filter) -> BTreeSet<FeedPart> {
+        let (backend, tenant) = (self.backend(), self.reading.signed.tenant);
+        filter.parts(backend.shard_count(), |device| {
+            backend.shard_of(&DeviceKey::new(tenant, device))
+        })
+    }
+
+    /// Notes where what is not shared begins: where the client was before, if it wants to go on, or else at the end.
+    /// `false`: there are too many groups.
+    async fn begin(&mut self, needed: &BTreeSet<FeedPart>) -> Result<bool, CallError> {
+        let group = self.group(&format!("{MQTT_SESSION}{}", self.reading.client_id));
+        let known = self.sources.get("");
+        let is_missing = |part: &&FeedPart| known.is_none_or(|source| !source.parts.contains_key(part));
+        let missing: Vec<FeedPart> = needed.iter().filter(is_missing).copied().collect();
+        if self.former.is_none() {
+            let former = self.backend().feed_group(group.clone(), DEADLINE).await?;
+            if former.is_some() && self.reading.is_clean {
+                // Whoever begins anew shall not go on there later.
+                drop(self.backend().move_group(group.clone(), None, DEADLINE).await?);
+            }
+            let former = former.filter(|_| !self.reading.is_clean);
+            let cursors = former.map(|former| former.cursors).unwrap_or_default();
+            self.resumed = cursors.iter().map(|(part, cursor)| (*part, cursor.next)).collect();
+            self.former = Some(cursors);
+        }
+        let mut former = self.former.clone().unwrap_or_default();
+        let mut begins = self
+            .ends(missing.iter().filter(|part| !former.contains_key(part)))
+            .await?;
+        let again = missing
+            .iter()
+            .filter_map(|part| Some((*part, former.remove(part)?.next)));
+        begins.extend(again.collect::<Vec<_>>());
+        self.former = Some(former);
+        let leap = self.leap();
+        if self.reading.lasts && !begins.is_empty() {
+            let claim = Claim::new(self.me, now());
+            let cursors = begins.iter().map(|(part, next)| (*part, cursor_of(*next, claim)));
+            let moved = self
+                .backend()
+                .move_group(group.clone(), Some(cursors.collect()), DEADLINE);
+            if moved.await?.is_err() {
+                return Ok(false);
+            }
+        }
+        let source = self.sources.entry(String::new()).or_default();
+        source.group = self.reading.lasts.then_some(group);
+        source
+            .parts
+            .extend(begins.into_iter().map(|(part, next)| (part, Part::from(next, leap))));
+        Ok(true)
+    }
+
+    /// Sees to it that the group of a shared subscription is known, with all its parts. Who reads them shows when it is
+    /// looked at.
+    async fn join(&mut self, name: &str, needed: &BTreeSet<FeedPart>) -> Result<bool, CallError> {
+        let group = self.group(name);
+        let known = self
+            .backend()
+            .feed_group(group.clone(), DEADLINE)
+            .await?
+            .unwrap_or_default();
+        let missing = needed.iter().filter(|part| !known.cursors.contains_key(part));
+        let ends = self.ends(missing).await?;
+        if !ends.is_empty() {
+            let free = |next| FeedCursor {
+                next,
+                note: String::new(),
+            };
+            let cursors = ends.into_iter().map(|(part, next)| (part, free(next))).collect();
+            if self
+                .backend()
+                .move_group(group.clone(), Some(cursors), DEADLINE)
+                .await?
+                .is_err()
+            {
+                return Ok(false);
+            }
+        }
+        let source = self.sources.entry(name.to_owned()).or_default();
+        (source.group, source.is_shared) = (Some(group), true);
+        self.look_at = Instant::now();
+        Ok(true)
+    }
+
+    fn group(&self, name: &str) -> FeedGroupKey {
+        FeedGroupKey {
+            tenant: self.reading.signed.tenant,
+            name: name.to_owned(),
+        }
+    }
+
+    /// The number that the next record of each part gets.
+    async fn ends(&self, parts: impl Iterator<Item = &FeedPart>) -> Result<BTreeMap<FeedPart, u64>, CallError> {
+        let ends = parts.map(|part| async move {
+            let query = self.query(*part, FeedFrom::End, (0, Duration::ZERO));
+            let mut attempt = 0;
+            loop {
+                match self.backend().feed(query.clone(), attempt).await {
+                    Ok(page) => return Ok((*part, page.end)),
+                    Err(error) if attempt == 20 => return Err(error),
+                    Err(_) => attempt += 1,
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        });
+        try_join_all(ends).await.map(|ends| ends.into_iter().collect())
+    }
+
+    pub(super) fn unsubscribe(&mut self, text: &str) -> UnsubscribeAckReason {
+        let none = UnsubscribeAckReason::NoSubscriptionExisted;
+        let Ok((filter, share)) = filter::read(text) else {
+            return none;
+        };
+        let name = share.unwrap_or_default();
+        let Some(mut source) = self.sources.remove(name) else {
+            return none;
+        };
+        let before = source.filters.len();
+        source.filters.retain(|known| known.text != filter);
+        let status = match source.filters.len() < before {
+            true => UnsubscribeAckReason::Success,
+            false => none,
+        };
+        match source.filters.is_empty() {
+            true => self.save(source.group.clone(), source.farewell()),
+            false => {
+                let wanted = source.wanted(|filter| self.parts_of(filter));
+                source.parts.retain(|part, _| source.is_shared || wanted.contains(part));
+                self.sources.insert(name.to_owned(), source);
+            }
+        }
+        status
+    }
+}
