@@ -61,6 +61,10 @@ impl Level {
     pub const TOMBSTONE_PURGE: Self = Self(2);
     /// The catalog lists erased devices, so that a lost erasure record in the backup store is detected.
     pub const ERASURES: Self = Self(2);
+    /// Persistent MQTT sessions of back ends have an owner and an expiry.
+    pub const CONSUMER_SESSIONS: Self = Self(2);
+    /// The consumer groups of routes do not count against the limit of consumers' groups.
+    pub const ROUTE_GROUP_SLOTS: Self = Self(2);
     /// The highest that this program speaks.
     pub const SPOKEN: Self = Self(2);
 

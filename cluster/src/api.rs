@@ -1,6 +1,7 @@
 //! The plain types of what `node` may ask of the cluster; the asking is [`crate::Cluster`].
 
 mod alarms;
+mod consumer_sessions;
 mod dead_letters;
 mod feed;
 mod live;
@@ -23,13 +24,14 @@ pub use alarms::{
     AlarmPage, AlarmQuery, AlarmTold, DeviceAlarms, DeviceNotices, GroupSums, NoticePage, NoticePlace, NoticeQuery,
     RuleWatch, RULE_GROUPS_MAX,
 };
+pub use consumer_sessions::{ConsumerSession, SessionAction, SessionCommit};
 pub use dead_letters::{
     DeadLetter, DeadLetterChange, DeadLetterCount, DeadLetterCounts, DeadLetterHeader, DeadLetterId, DeadLetterPage,
     DeadLetterQuery, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
 pub use feed::{
     partition_lag, FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FeedRun,
-    CURSOR_NOTE_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX,
+    CURSOR_NOTE_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX, ROUTE_GROUP_PREFIX,
 };
 pub use live::{Interest, LiveEntry, LiveItem, LivePage, LiveQuery};
 pub use methods::{MethodAnswer, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};

@@ -2,6 +2,7 @@
 //!
 //! `node` sees [`Cluster`] and the plain types of [`api`]; openraft and RocksDB stay inside.
 
+pub mod active_consumers;
 pub mod address;
 pub mod admin;
 pub mod api;

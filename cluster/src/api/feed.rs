@@ -8,8 +8,10 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
-/// Consumer groups of one tenant; a further one is refused.
+/// Consumer groups of one tenant in one shard, without those of routes; a further one is refused.
 pub const FEED_GROUPS_MAX: usize = 100;
+/// The name of the group that holds a route's offsets begins with this.
+pub const ROUTE_GROUP_PREFIX: &str = "route/";
 /// A group's name.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
 /// What a consumer may keep with its place.
@@ -141,6 +143,16 @@ pub struct FeedGroupKey {
 }
 
 impl FeedGroupKey {
+    /// Whether the group holds the offsets of a route.
+    pub fn is_route(&self) -> bool {
+        self.name.starts_with(ROUTE_GROUP_PREFIX)
+    }
+
+    /// HTTP clients remove the path segments `.` and `..`, so they could not address a group of such a name.
+    pub fn is_dot_segment(&self) -> bool {
+        matches!(self.name.as_str(), "." | "..")
+    }
+
     /// The one that keeps how far the group has come.
     pub fn shard(&self, shards: u16) -> ShardId {
         let hash = xxhash_rust::xxh3::xxh3_64(&codec::encode(self));

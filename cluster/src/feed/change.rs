@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::api::{DeadLetterChange, FeedCursor, FeedGroupKey, FeedPart, RouteKey};
+use crate::api::{DeadLetterChange, FeedCursor, FeedGroupKey, FeedPart, RouteKey, SessionCommit};
 
 /// From [`actors::level::Level::FEEDS`] on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,5 +25,24 @@ pub enum FeedChange {
     DeadLetters {
         route: RouteKey,
         change: DeadLetterChange,
+    },
+    /// As `Advance`, but routes and consumers have separate limits. From
+    /// [`actors::level::Level::ROUTE_GROUP_SLOTS`] on.
+    Commit {
+        group: FeedGroupKey,
+        at: Timestamp,
+        cursors: BTreeMap<FeedPart, FeedCursor>,
+    },
+    /// From [`actors::level::Level::CONSUMER_SESSIONS`] on.
+    CommitSession {
+        group: FeedGroupKey,
+        at: Timestamp,
+        commit: SessionCommit,
+    },
+    /// Deletes the groups of expired sessions. From [`actors::level::Level::CONSUMER_SESSIONS`] on.
+    ExpireSessions {
+        now: Timestamp,
+        /// No TTL starts earlier: the end of the pause after a restore.
+        counted_from: Timestamp,
     },
 }

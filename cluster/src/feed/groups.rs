@@ -1,4 +1,4 @@
-//! How far consumer groups have come: alike on every replica, a row for each group.
+//! The committed offsets of consumer groups, and the sessions that own some of them. Identical on every replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -6,21 +6,62 @@ use std::io;
 use actors::id::TenantId;
 use actors::time::Timestamp;
 use actors::wire::codec;
+use serde::de::DeserializeOwned;
 
-use crate::api::{FeedCursor, FeedGroup, FeedGroupKey, FeedPart, FEED_GROUPS_MAX};
+use crate::api::{
+    ConsumerSession, FeedCursor, FeedGroup, FeedGroupKey, FeedPart, SessionAction, SessionCommit, FEED_GROUPS_MAX,
+};
 use crate::raft::machine::Rows;
 use crate::storage::keys::{self, KeyRange, Space};
 use crate::storage::StateStore;
 
 /// The rest of a row's name is the encoded key.
 const ROWS: &[u8] = b"group/";
-/// A group that has told nothing for so long makes room for another.
+const SESSION_ROWS: &[u8] = b"group-session/";
+/// A group without a commit for this long is evicted when a new group needs its slot.
 const SILENT_MS: u64 = 7 * 24 * 3600 * 1000;
+/// Twice the routes of a tenant: a failed request can leave a group without a route.
+const ROUTE_GROUPS_MAX: usize = 200;
+
+/// The groups of a tenant that share a limit.
+#[derive(Clone, Copy)]
+enum SlotClass {
+    /// Below [`actors::level::Level::ROUTE_GROUP_SLOTS`].
+    All,
+    Consumers,
+    Routes,
+}
+
+impl SlotClass {
+    fn of(key: &FeedGroupKey) -> Self {
+        match key.is_route() {
+            true => Self::Routes,
+            false => Self::Consumers,
+        }
+    }
+
+    fn contains(self, key: &FeedGroupKey) -> bool {
+        match self {
+            Self::All => true,
+            Self::Consumers => !key.is_route(),
+            Self::Routes => key.is_route(),
+        }
+    }
+
+    fn limit(self) -> usize {
+        match self {
+            Self::All | Self::Consumers => FEED_GROUPS_MAX,
+            Self::Routes => ROUTE_GROUPS_MAX,
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct Groups {
     groups: BTreeMap<FeedGroupKey, FeedGroup>,
-    /// Their rows say something else.
+    /// Every key is also in `groups`.
+    sessions: BTreeMap<FeedGroupKey, ConsumerSession>,
+    /// Groups whose rows are out of date.
     changed: BTreeSet<FeedGroupKey>,
 }
 
@@ -28,30 +69,14 @@ impl Groups {
     /// # Errors
     /// The disk failed or holds damaged bytes.
     pub fn read(store: &dyn StateStore, space: Space) -> io::Result<Self> {
-        let KeyRange { from, to } = space.extras(ROWS);
-        let mut groups = BTreeMap::new();
-        let mut is_damaged = false;
-        store.view().scan(&from, &to, &mut |key, value| {
-            let name = keys::after_extra(key, ROWS).and_then(|name| codec::decode::<FeedGroupKey>(name).ok());
-            match (name, codec::decode(value)) {
-                (Some(name), Ok(group)) => drop(groups.insert(name, group)),
-                _ => is_damaged = true,
-            }
-            !is_damaged
-        })?;
-        if is_damaged {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the place of a consumer group cannot be read",
-            ));
-        }
         Ok(Self {
-            groups,
+            groups: read_rows(store, space, ROWS)?,
+            sessions: read_rows(store, space, SESSION_ROWS)?,
             changed: BTreeSet::new(),
         })
     }
 
-    /// Says whether there was room for the group.
+    /// As [`Self::commit`], with one limit for routes and consumers.
     pub fn advance(
         &mut self,
         key: FeedGroupKey,
@@ -59,7 +84,57 @@ impl Groups {
         cursors: BTreeMap<FeedPart, FeedCursor>,
         rows: &mut Rows<'_>,
     ) -> bool {
-        if !self.groups.contains_key(&key) && !self.makes_room(key.tenant, at, rows) {
+        self.store(SlotClass::All, key, at, cursors, rows)
+    }
+
+    /// Stores offsets. `false`: the group is new, and the tenant has no free slot.
+    pub fn commit(
+        &mut self,
+        key: FeedGroupKey,
+        at: Timestamp,
+        cursors: BTreeMap<FeedPart, FeedCursor>,
+        rows: &mut Rows<'_>,
+    ) -> bool {
+        self.store(SlotClass::of(&key), key, at, cursors, rows)
+    }
+
+    /// `false`: there is no free slot for a new session, or the connection does not hold the session.
+    pub fn commit_session(
+        &mut self,
+        key: FeedGroupKey,
+        at: Timestamp,
+        commit: SessionCommit,
+        rows: &mut Rows<'_>,
+    ) -> bool {
+        let holder = self.sessions.get(&key).and_then(|session| session.connection);
+        if commit.action != SessionAction::Open && holder != Some(commit.connection) {
+            return false;
+        }
+        let is_closed = commit.action == SessionAction::Close;
+        if is_closed && commit.ttl_secs == Some(0) {
+            return self.forget(&key, rows);
+        }
+        if !self.commit(key.clone(), at, commit.cursors, rows) {
+            return false;
+        }
+        let session = ConsumerSession {
+            owner: commit.owner,
+            connection: (!is_closed).then_some(commit.connection),
+            ttl_secs: commit.ttl_secs,
+        };
+        self.sessions.insert(key, session);
+        true
+    }
+
+    fn store(
+        &mut self,
+        class: SlotClass,
+        key: FeedGroupKey,
+        at: Timestamp,
+        cursors: BTreeMap<FeedPart, FeedCursor>,
+        rows: &mut Rows<'_>,
+    ) -> bool {
+        if !self.groups.contains_key(&key) && !self.free_slot(key.tenant, class, at, rows) {
             return false;
         }
         let group = self.groups.entry(key.clone()).or_default();
@@ -69,17 +144,36 @@ impl Groups {
         true
     }
 
-    fn makes_room(&mut self, tenant: TenantId, now: Timestamp, rows: &mut Rows<'_>) -> bool {
-        let of_tenant: Vec<&FeedGroupKey> = self.of(tenant).map(|(key, _)| key).collect();
-        if of_tenant.len() < FEED_GROUPS_MAX {
+    fn free_slot(&mut self, tenant: TenantId, class: SlotClass, now: Timestamp, rows: &mut Rows<'_>) -> bool {
+        let members: Vec<_> = self.of(tenant).filter(|(key, _)| class.contains(key)).collect();
+        if members.len() < class.limit() {
             return true;
         }
-        let silent = self
-            .of(tenant)
+        let silent = members
+            .into_iter()
             .filter(|(_, group)| group.at.plus_millis(SILENT_MS) < now)
             .min_by_key(|(_, group)| group.at)
             .map(|(key, _)| key.clone());
         silent.is_some_and(|key| self.forget(&key, rows))
+    }
+
+    /// Sessions whose TTL has passed since their last commit, or since `counted_from` if that is later.
+    pub fn expired_sessions(&self, now: Timestamp, counted_from: Timestamp) -> Vec<FeedGroupKey> {
+        let expired = self.sessions.iter().filter_map(|(key, session)| {
+            let start = self.groups.get(key)?.at.max(counted_from);
+            (start.plus_millis(session.ttl_secs?.saturating_mul(1_000)) <= now).then(|| key.clone())
+        });
+        expired.collect()
+    }
+
+    pub fn expire_sessions(&mut self, now: Timestamp, counted_from: Timestamp, rows: &mut Rows<'_>) {
+        for key in self.expired_sessions(now, counted_from) {
+            self.forget(&key, rows);
+        }
+    }
+
+    pub fn session(&self, key: &FeedGroupKey) -> Option<&ConsumerSession> {
+        self.sessions.get(key)
     }
 
     /// Says whether there was such a group.
@@ -87,7 +181,10 @@ impl Groups {
         self.changed.remove(key);
         let is_gone = self.groups.remove(key).is_some();
         if is_gone {
-            rows.delete(row(rows.space, key));
+            rows.delete(row(rows.space, ROWS, key));
+        }
+        if self.sessions.remove(key).is_some() {
+            rows.delete(row(rows.space, SESSION_ROWS, key));
         }
         is_gone
     }
@@ -109,11 +206,39 @@ impl Groups {
 
     pub fn drain(&mut self, rows: &mut Rows<'_>) {
         for key in std::mem::take(&mut self.changed) {
-            rows.put(row(rows.space, &key), codec::encode(&self.groups[&key]));
+            rows.put(row(rows.space, ROWS, &key), codec::encode(&self.groups[&key]));
+            if let Some(session) = self.sessions.get(&key) {
+                rows.put(row(rows.space, SESSION_ROWS, &key), codec::encode(session));
+            }
         }
     }
 }
 
-fn row(space: Space, key: &FeedGroupKey) -> Vec<u8> {
-    space.extra(&[ROWS, &codec::encode(key)].concat())
+fn row(space: Space, prefix: &[u8], key: &FeedGroupKey) -> Vec<u8> {
+    space.extra(&[prefix, &codec::encode(key)].concat())
+}
+
+fn read_rows<T: DeserializeOwned>(
+    store: &dyn StateStore,
+    space: Space,
+    prefix: &[u8],
+) -> io::Result<BTreeMap<FeedGroupKey, T>> {
+    let KeyRange { from, to } = space.extras(prefix);
+    let mut all = BTreeMap::new();
+    let mut is_damaged = false;
+    store.view().scan(&from, &to, &mut |key, value| {
+        let name = keys::after_extra(key, prefix).and_then(|name| codec::decode::<FeedGroupKey>(name).ok());
+        match (name, codec::decode::<T>(value)) {
+            (Some(name), Ok(value)) => drop(all.insert(name, value)),
+            _ => is_damaged = true,
+        }
+        !is_damaged
+    })?;
+    match is_damaged {
+        true => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "failed to decode a row of a consumer group",
+        )),
+        false => Ok(all),
+    }
 }

@@ -10,6 +10,8 @@ mod change;
 pub mod dead_letters;
 mod erasing;
 mod groups;
+#[cfg(test)]
+mod groups_tests;
 mod reading;
 #[cfg(test)]
 mod tests;

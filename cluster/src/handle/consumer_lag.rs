@@ -1,5 +1,4 @@
-//! The lag of the consumer groups that this node coordinates. Each group has one coordinator, so no group is counted
-//! twice in a cluster.
+//! The lag of the consumer groups that this node coordinates, and of the readers without commits that it serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +6,11 @@ use actors::feed::{FeedId, Topic};
 use actors::id::ShardId;
 
 use super::Cluster;
-use crate::api::{partition_lag, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedQuery, FEED_GAP_MIN};
+use crate::active_consumers::{ActiveConsumers, ConsumerPosition};
+use crate::api::{partition_lag, FeedFrom, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FEED_GAP_MIN};
+
+/// The next offset of each group in each of its partitions; `None`: it has committed none.
+type Offsets = BTreeMap<FeedGroupKey, BTreeMap<FeedPart, Option<u64>>>;
 
 /// One consumer group on one topic, summed over its shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,19 +24,18 @@ pub struct ConsumerLag {
 }
 
 impl Cluster {
+    pub fn active_consumers(&self) -> ActiveConsumers {
+        self.running.service.active_consumers.clone()
+    }
+
     /// Proposes nothing, and reads nothing while there are no groups. Shards that do not answer are left out of the sums.
     pub async fn consumer_lag(&self) -> Vec<ConsumerLag> {
-        let groups = self.coordinated_groups();
+        let groups = self.consumer_offsets();
         let has_gaps = self.definitions().borrow().restore_revision().is_some();
         let mut partitions = BTreeSet::new();
         for (key, group) in &groups {
             let tenant = key.tenant;
-            partitions.extend(
-                group
-                    .cursors
-                    .keys()
-                    .map(|&(topic, shard)| (FeedId { tenant, topic }, shard)),
-            );
+            partitions.extend(group.keys().map(|&(topic, shard)| (FeedId { tenant, topic }, shard)));
         }
         let reads = partitions.into_iter().map(|partition| async move {
             let page = self.feed(position(partition, FeedFrom::Oldest), 0).await.ok()?;
@@ -45,14 +47,15 @@ impl Cluster {
         for (key, group) in &groups {
             let tenant = key.tenant;
             let mut sums = BTreeMap::<Topic, (u64, u64)>::new();
-            for (&(topic, shard), cursor) in &group.cursors {
+            for (&(topic, shard), next) in group {
                 let partition = (FeedId { tenant, topic }, shard);
                 let Some(page) = bounds.get(&partition) else { continue };
+                let next = next.unwrap_or(page.oldest);
                 let read = |from| self.feed(position(partition, from), 0);
-                if let Some(lag) = partition_lag((cursor.next, page.end), has_gaps, read).await {
+                if let Some(lag) = partition_lag((next, page.end), has_gaps, read).await {
                     let sum = sums.entry(topic).or_default();
                     sum.0 += lag;
-                    sum.1 += expired(cursor.next, page.oldest, has_gaps);
+                    sum.1 += expired(next, page.oldest, has_gaps);
                 }
             }
             lags.extend(sums.into_iter().map(|(topic, (records, expired))| ConsumerLag {
@@ -65,18 +68,51 @@ impl Cluster {
         lags
     }
 
-    fn coordinated_groups(&self) -> Vec<(FeedGroupKey, FeedGroup)> {
+    fn consumer_offsets(&self) -> Offsets {
         let tenants = self.tenants().borrow().clone();
-        let mut groups = Vec::new();
+        let (mut offsets, mut led) = (Offsets::new(), BTreeSet::new());
         for replica in self.running.peers.groups() {
-            if replica.shard != ShardId::CATALOG && replica.leads() {
-                groups.extend(tenants.all().flat_map(|tenant| replica.shared.feed_groups(tenant.id)));
+            if replica.shard == ShardId::CATALOG || !replica.leads() {
+                continue;
+            }
+            led.insert(replica.shard);
+            for (key, mut group) in tenants.all().flat_map(|tenant| replica.shared.feed_groups(tenant.id)) {
+                group.remove_unset_cursors();
+                let cursors = group.cursors.into_iter();
+                offsets.insert(key, cursors.map(|(part, cursor)| (part, Some(cursor.next))).collect());
             }
         }
-        for (_, group) in &mut groups {
-            group.remove_unset_cursors();
+        let mut active = self.active_consumers().snapshot();
+        // Only the coordinator knows which partitions have commits.
+        active.retain(|(key, position)| {
+            matches!(position, ConsumerPosition::Reading(..)) || led.contains(&self.shard_of_group(key))
+        });
+        add_active(&mut offsets, active, self.shard_count());
+        offsets
+    }
+}
+
+/// Adds the subscribed partitions that have no commit. The slowest reader of a partition replaces its stored offset.
+fn add_active(offsets: &mut Offsets, active: Vec<(FeedGroupKey, ConsumerPosition)>, shards: u16) {
+    let mut slowest = BTreeMap::<(FeedGroupKey, FeedPart), u64>::new();
+    for (key, position) in active {
+        match position {
+            ConsumerPosition::Subscribed(topics) => {
+                let group = offsets.entry(key).or_default();
+                for topic in topics {
+                    for shard in (0..shards).map(ShardId) {
+                        group.entry((topic, shard)).or_default();
+                    }
+                }
+            }
+            ConsumerPosition::Reading(part, next) => {
+                let lowest = slowest.entry((key, part)).or_insert(next);
+                *lowest = next.min(*lowest);
+            }
         }
-        groups
+    }
+    for ((key, part), next) in slowest {
+        offsets.entry(key).or_default().insert(part, Some(next));
     }
 }
 
@@ -102,7 +138,32 @@ fn expired(next: u64, oldest: u64, has_gaps: bool) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use actors::id::TenantId;
+
     use super::*;
+
+    #[test]
+    fn active_consumers_add_to_the_committed_offsets_until_they_leave() {
+        let key = |name: &str| FeedGroupKey {
+            tenant: TenantId(1),
+            name: name.to_owned(),
+        };
+        let part = |shard| (Topic::Telemetry, ShardId(shard));
+        let registry = ActiveConsumers::default();
+        let _member = registry.register(key("kafka"), ConsumerPosition::Subscribed(vec![Topic::Telemetry]));
+        let reader = |next| registry.register(key("hub"), ConsumerPosition::Reading(part(0), next));
+        let (slow, _fast, gone) = (reader(2), reader(9), reader(0));
+        slow.update(ConsumerPosition::Reading(part(0), 5));
+        drop(gone);
+        let committed = BTreeMap::from([(part(0), Some(3))]);
+        let mut offsets = Offsets::from([(key("kafka"), committed.clone()), (key("hub"), committed)]);
+        add_active(&mut offsets, registry.snapshot(), 2);
+        assert_eq!(
+            offsets[&key("kafka")],
+            BTreeMap::from([(part(0), Some(3)), (part(1), None)])
+        );
+        assert_eq!(offsets[&key("hub")], BTreeMap::from([(part(0), Some(5))]));
+    }
 
     #[test]
     fn records_between_the_offset_and_the_oldest_record_are_expired() {

@@ -7,9 +7,10 @@ use actors::id::{NodeId, ShardId, TenantId};
 use actors::ports::CallError;
 
 use super::Cluster;
-use crate::api::{Doors, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery};
+use crate::api::{Doors, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, SessionCommit};
 use crate::feed::WAIT_MAX;
 use crate::fitness::Reason;
+use crate::requests::consumer_sessions::{CommitSession, ReadSessionOwner};
 use crate::requests::feed::{ListGroups, MoveGroup, ReadFeed};
 use crate::requests::node::TellDoors;
 use crate::requests::protocol::Refused;
@@ -84,6 +85,31 @@ impl Cluster {
         };
         let told = self.running.asking.leader(shard, ask, deadline).await?;
         Ok(told.0.into_iter().next().map(|(_, group)| group))
+    }
+
+    /// Commits the offsets of a session. Needs [`actors::level::Level::CONSUMER_SESSIONS`].
+    ///
+    /// # Errors
+    /// As [`Self::move_group`]; also `Refused` if the connection no longer holds the session.
+    pub async fn commit_session(
+        &self,
+        group: FeedGroupKey,
+        commit: SessionCommit,
+        deadline: Duration,
+    ) -> Result<Result<(), Refused>, CallError> {
+        let shard = self.shard_of_group(&group);
+        let request = CommitSession { shard, group, commit };
+        self.running.asking.leader(shard, request, deadline).await
+    }
+
+    /// `None`: the group has no owner. Needs [`actors::level::Level::CONSUMER_SESSIONS`].
+    ///
+    /// # Errors
+    /// As [`Self::feed_group`].
+    pub async fn session_owner(&self, group: FeedGroupKey, deadline: Duration) -> Result<Option<String>, CallError> {
+        let shard = self.shard_of_group(&group);
+        let request = ReadSessionOwner { shard, group };
+        Ok(self.running.asking.leader(shard, request, deadline).await?.0)
     }
 
     /// All groups of a tenant, by name.

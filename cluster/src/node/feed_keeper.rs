@@ -1,4 +1,5 @@
-//! Has the shards that are led here write feeds once everybody can read them, and lets old records go.
+//! Has the shards that are led here write feeds once everybody can read them, and deletes old records and expired
+//! consumer sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +12,13 @@ use tokio::sync::watch;
 use super::peers::Peers;
 use crate::background::Background;
 use crate::config::ClusterConfig;
-use crate::feed::{self, trimming};
+use crate::feed::{self, trimming, FeedChange};
 use crate::storage::reserve::DiskLevel;
 
 /// Between two looks at what is too old.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
+/// Between two checks for expired consumer sessions; also the timeout of their deletion.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct FeedKeeper {
     pub config: ClusterConfig,
@@ -31,10 +34,18 @@ impl FeedKeeper {
     /// The catalog is closed.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut level = self.level.clone();
+        let mut trim_at = tokio::time::Instant::now() + LOOK_EVERY;
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = tokio::time::sleep(LOOK_EVERY) => self.trim().await,
+                () = tokio::time::sleep_until(trim_at) => {
+                    self.trim().await;
+                    trim_at = tokio::time::Instant::now() + LOOK_EVERY;
+                }
+                () = crate::grid::sleep(EXPIRY_INTERVAL) => {
+                    self.expire_sessions().await;
+                    continue;
+                }
                 changed = level.changed() => changed?,
             }
             if feed::are_written(&self.config, *level.borrow_and_update()) {
@@ -45,6 +56,26 @@ impl FeedKeeper {
                 }
             }
         }
+    }
+
+    /// Sessions exist only from [`Level::CONSUMER_SESSIONS`] on, so nothing is proposed below it.
+    async fn expire_sessions(&self) {
+        if !self.clock.is_settled() {
+            return;
+        }
+        let now = self.clock.now();
+        let counted_from = self.config.policy.get().rules.restore().pause_end(now);
+        let led = self.peers.groups().into_iter().filter(|group| group.role().leading);
+        let deletions = led.map(|group| async move {
+            let count = group.shared.expired_sessions(now, counted_from).len();
+            let change = FeedChange::ExpireSessions { now, counted_from };
+            // After a failure the next check repeats it.
+            if count > 0 && group.change_feeds(&change).await.is_ok() {
+                tracing::info!(shard = %group.shard, count, "deleted expired consumer sessions");
+            }
+        });
+        let deletions = futures::future::join_all(deletions);
+        let _ = tokio::time::timeout(EXPIRY_INTERVAL, deletions).await;
     }
 
     /// While the disk is nearly full, less is kept: telemetry is worth more than its copy.

@@ -184,6 +184,7 @@ pub async fn start(
         catalog: Arc::default(),
         freshness: Arc::default(),
         driver_contacts: Default::default(),
+        active_consumers: Default::default(),
         admin: OnceLock::new(),
         rebuilds: Arc::default(),
         quarantine: opened.quarantine,

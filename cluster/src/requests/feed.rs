@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use actors::id::{ShardId, TenantId};
+use actors::level::Level;
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
@@ -76,25 +77,37 @@ impl Request for MoveGroup {
         let handle = service.led(shard)?;
         let is_forgotten = cursors.is_none();
         let change = match cursors {
-            Some(cursors) => FeedChange::Advance {
-                at: service.admin()?.clock.now(),
-                group,
-                cursors,
-            },
+            Some(cursors) => {
+                let at = service.admin()?.clock.now();
+                match service.router.level.get() >= Level::ROUTE_GROUP_SLOTS {
+                    true => FeedChange::Commit { group, at, cursors },
+                    false => FeedChange::Advance { group, at, cursors },
+                }
+            }
             None => FeedChange::Forget { group },
         };
-        let committed = handle.group.change_feeds(&change).await.map_err(|error| match error {
-            ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
-            ProposeError::NotNow => CallError::NotLeader { shard, leader: None },
-            ProposeError::Unknown => CallError::Unknown,
-        })?;
-        Ok(match committed.mismatched.is_empty() || is_forgotten {
+        Ok(match propose(&handle.group, &change).await? || is_forgotten {
             true => Ok(()),
-            false => Err(Refused(format!(
-                "there are {FEED_GROUPS_MAX} consumer groups already; `holdfast group delete` makes room"
-            ))),
+            false => Err(group_limit_reached()),
         })
     }
+}
+
+/// Returns whether the shard accepted the committed change.
+pub(super) async fn propose(replica: &Group, change: &FeedChange) -> Result<bool, CallError> {
+    let shard = replica.shard;
+    let committed = replica.change_feeds(change).await.map_err(|error| match error {
+        ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
+        ProposeError::NotNow => CallError::NotLeader { shard, leader: None },
+        ProposeError::Unknown => CallError::Unknown,
+    })?;
+    Ok(committed.mismatched.is_empty())
+}
+
+pub(super) fn group_limit_reached() -> Refused {
+    Refused(format!(
+        "there are {FEED_GROUPS_MAX} consumer groups already; `holdfast group delete` makes room"
+    ))
 }
 
 /// How far the consumer groups of a tenant have come whose place is in this shard.

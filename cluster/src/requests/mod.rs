@@ -6,6 +6,7 @@
 pub mod alarms;
 mod asking;
 pub mod catalog;
+pub mod consumer_sessions;
 pub mod dead_letters;
 pub mod delivery_errors;
 pub mod devices;

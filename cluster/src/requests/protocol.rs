@@ -15,6 +15,7 @@ use super::alarms::{AwaitRules, ListAlarms, ListNotices, WatchOf};
 use super::catalog::{
     AskAdmin, AskAdminFor, ChangeCatalog, ChangeCatalogFor, Holders, HowFar, ReadAudit, ReportFreshness, WriteNotes,
 };
+use super::consumer_sessions::{CommitSession, ReadSessionOwner, SessionOwner};
 use super::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
 use super::delivery_errors::{DeliveryErrors, ListDeliveryErrors, SetDeliveryError};
 use super::devices::{
@@ -116,6 +117,8 @@ requests! {
     ListDeliveryErrors,
     CountUnevaluated,
     ReachableLeaders,
+    CommitSession,
+    ReadSessionOwner,
 }
 
 one_of! {
@@ -160,6 +163,7 @@ one_of! {
         DeadLetterCounts(DeadLetterCounts),
         DeliveryErrors(DeliveryErrors),
         Unevaluated(Vec<SkipCount>),
+        SessionOwner(SessionOwner),
     }
 }
 

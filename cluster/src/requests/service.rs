@@ -13,6 +13,7 @@ use super::delivery_errors::DeliveryErrorLog;
 use super::driver_contacts::DriverContacts;
 use super::rebuilds::Rebuilds;
 use super::scrubbing::Scrubbing;
+use crate::active_consumers::ActiveConsumers;
 use crate::admin::Admin;
 use crate::api::Doors;
 use crate::background::Background;
@@ -39,6 +40,7 @@ pub struct Service {
     /// How current this node's catalog is.
     pub freshness: Arc<Freshness>,
     pub driver_contacts: DriverContacts,
+    pub active_consumers: ActiveConsumers,
     pub rebuilds: Arc<Rebuilds>,
     /// Why this node takes no part in anything, if it does not.
     pub quarantine: Option<String>,

@@ -26,7 +26,7 @@ use super::rows::{self, Indexed};
 use super::shares;
 use super::tallies::Tallies;
 use super::tombstones::VersionFloors;
-use crate::api::{DeadLetterChange, DeadLetterCount, FeedGroup, FeedGroupKey, RouteKey};
+use crate::api::{ConsumerSession, DeadLetterChange, DeadLetterCount, FeedGroup, FeedGroupKey, RouteKey};
 use crate::audit::chains::Chains;
 use crate::audit::{Kind, Lane, Record};
 use crate::feed::dead_letters::DeadLetters;
@@ -418,6 +418,12 @@ impl Apply for ShardApply {
                 true
             }
             Ok(FeedChange::Advance { group, at, cursors }) => self.groups.advance(group, at, cursors, rows),
+            Ok(FeedChange::Commit { group, at, cursors }) => self.groups.commit(group, at, cursors, rows),
+            Ok(FeedChange::CommitSession { group, at, commit }) => self.groups.commit_session(group, at, commit, rows),
+            Ok(FeedChange::ExpireSessions { now, counted_from }) => {
+                self.groups.expire_sessions(now, counted_from, rows);
+                true
+            }
             Ok(FeedChange::Forget { group }) => self.groups.forget(&group, rows),
             Ok(FeedChange::DeadLetters { route, change }) => self.change_dead_letters(&route, change, rows)?,
             Err(error) => {
@@ -460,6 +466,14 @@ impl Apply for ShardApply {
 
     fn feed_group(&self, key: &FeedGroupKey) -> Option<FeedGroup> {
         self.groups.get(key).cloned()
+    }
+
+    fn consumer_session(&self, key: &FeedGroupKey) -> Option<ConsumerSession> {
+        self.groups.session(key).cloned()
+    }
+
+    fn expired_sessions(&self, now: Timestamp, counted_from: Timestamp) -> Vec<FeedGroupKey> {
+        self.groups.expired_sessions(now, counted_from)
     }
 
     fn telling(&self) -> Telling {

@@ -11,11 +11,12 @@ use actors::level::Level;
 use actors::ports::{CallError, CallResult, Reply};
 use actors::rules::Book;
 use actors::wire::receipt::Receipt;
+use cluster::active_consumers::ActiveConsumers;
 use cluster::admin::{AdminAsk, AdminDone, Denied};
 use cluster::api::{
     AlarmPage, AlarmQuery, ClusterStatus, CountQuery, DeviceCount, DeviceQuery, Doors, FeedCursor, FeedGroup,
     FeedGroupKey, FeedPage, FeedPart, FeedQuery, FeedbackPage, FoundPage, MessagePage, MessageQuery, MethodResult,
-    ReceiptState, ReplicaDigest, SharePage, ShareQuery, TelemetryPage, TelemetryQuery,
+    ReceiptState, ReplicaDigest, SessionCommit, SharePage, ShareQuery, TelemetryPage, TelemetryQuery,
 };
 use cluster::audit::{AuditAsk, AuditTold, ChainId, Found, Head, Note, Search};
 use cluster::catalog::jobs::{JobKey, Tally};
@@ -191,6 +192,24 @@ pub trait Backend: Send + Sync + 'static {
     ) -> LocalBoxFuture<'_, Result<Vec<(FeedGroupKey, FeedGroup)>, CallError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
+    fn commit_session(
+        &self,
+        _group: FeedGroupKey,
+        _commit: SessionCommit,
+        _deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+        Box::pin(std::future::ready(Ok(Ok(()))))
+    }
+    fn session_owner(
+        &self,
+        _group: FeedGroupKey,
+        _deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Option<String>, CallError>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+    fn active_consumers(&self) -> ActiveConsumers {
+        ActiveConsumers::default()
+    }
     fn shard_count(&self) -> u16 {
         1
     }
@@ -336,6 +355,27 @@ impl Backend for KeyWrapping {
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<Vec<(FeedGroupKey, FeedGroup)>, CallError>> {
         Box::pin(self.0.feed_groups(tenant, deadline))
+    }
+
+    fn commit_session(
+        &self,
+        group: FeedGroupKey,
+        commit: SessionCommit,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+        Box::pin(self.0.commit_session(group, commit, deadline))
+    }
+
+    fn session_owner(
+        &self,
+        group: FeedGroupKey,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Option<String>, CallError>> {
+        Box::pin(self.0.session_owner(group, deadline))
+    }
+
+    fn active_consumers(&self) -> ActiveConsumers {
+        self.0.active_consumers()
     }
 
     fn shard_count(&self) -> u16 {

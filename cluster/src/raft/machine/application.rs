@@ -11,7 +11,7 @@ use actors::time::Timestamp;
 use bytes::Bytes;
 
 use super::meta::Position;
-use crate::api::{DeadLetterCount, FeedGroup, FeedGroupKey, FeedRun};
+use crate::api::{ConsumerSession, DeadLetterCount, FeedGroup, FeedGroupKey, FeedRun};
 use crate::raft::types::Applied;
 use crate::storage::keys::{KeyRange, Space};
 use crate::storage::{StateBatch, StateOp, StateView};
@@ -143,6 +143,16 @@ pub trait Apply: Send + Sync + 'static {
     /// How far one of them has.
     fn feed_group(&self, _key: &FeedGroupKey) -> Option<FeedGroup> {
         None
+    }
+
+    /// The session that owns a consumer group.
+    fn consumer_session(&self, _key: &FeedGroupKey) -> Option<ConsumerSession> {
+        None
+    }
+
+    /// The consumer groups whose sessions have expired. No TTL starts before `counted_from`.
+    fn expired_sessions(&self, _now: Timestamp, _counted_from: Timestamp) -> Vec<FeedGroupKey> {
+        Vec::new()
     }
 
     /// How the rows of a generation are told to a digest.

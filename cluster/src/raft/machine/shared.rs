@@ -18,7 +18,7 @@ use super::digests::Digest;
 use super::meta::GroupMeta;
 use super::mismatched::Mismatched;
 use super::settling::{lock, Core};
-use crate::api::{DeadLetterCount, FeedGroup, FeedGroupKey};
+use crate::api::{ConsumerSession, DeadLetterCount, FeedGroup, FeedGroupKey};
 use crate::background::Background;
 use crate::raft::types::{LogId, StoredMembership};
 use crate::skip_index::SkipIndex;
@@ -247,6 +247,18 @@ impl GroupShared {
     /// See [`super::Apply::feed_group`].
     pub fn feed_group(&self, key: &FeedGroupKey) -> Option<FeedGroup> {
         lock(&*self.core()?).app.feed_group(key)
+    }
+
+    /// See [`super::Apply::consumer_session`].
+    pub fn consumer_session(&self, key: &FeedGroupKey) -> Option<ConsumerSession> {
+        lock(&*self.core()?).app.consumer_session(key)
+    }
+
+    /// See [`super::Apply::expired_sessions`].
+    pub fn expired_sessions(&self, now: Timestamp, counted_from: Timestamp) -> Vec<FeedGroupKey> {
+        let core = self.core();
+        core.map(|core| lock(&core).app.expired_sessions(now, counted_from))
+            .unwrap_or_default()
     }
 
     /// See [`super::Apply::telling`]; `None` once the group has stopped.

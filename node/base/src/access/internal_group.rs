@@ -1,7 +1,7 @@
 //! Names of the consumer groups that the cluster manages. Clients cannot choose these names on any protocol.
 
 /// The offsets of a route.
-pub const ROUTE: &str = "route/";
+pub const ROUTE: &str = cluster::api::ROUTE_GROUP_PREFIX;
 /// A persistent MQTT session, by client id.
 pub const MQTT_SESSION: &str = "mqtt/";
 /// A shared MQTT subscription, by its filter.

@@ -1,0 +1,70 @@
+//! Consumers that are connected to this node and may have no committed offsets. The lag metric reads their positions.
+//!
+//! Kept in memory only. Each protocol's own limit on readers or groups bounds the number of entries.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use actors::feed::Topic;
+
+use crate::api::{FeedGroupKey, FeedPart};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConsumerPosition {
+    /// Members of the group subscribe to these topics; their offsets are known only from commits.
+    Subscribed(Vec<Topic>),
+    /// A reader that never commits gets this offset next.
+    Reading(FeedPart, u64),
+}
+
+#[derive(Debug, Default)]
+struct Entries {
+    next_id: u64,
+    consumers: BTreeMap<u64, (FeedGroupKey, ConsumerPosition)>,
+}
+
+/// Clones share their entries.
+#[derive(Clone, Debug, Default)]
+pub struct ActiveConsumers(Arc<Mutex<Entries>>);
+
+/// Removes its entry when it is dropped.
+#[derive(Debug)]
+pub struct ConsumerRegistration {
+    registry: ActiveConsumers,
+    id: u64,
+}
+
+impl ActiveConsumers {
+    pub fn register(&self, group: FeedGroupKey, position: ConsumerPosition) -> ConsumerRegistration {
+        let mut entries = self.lock();
+        let id = entries.next_id;
+        entries.next_id += 1;
+        entries.consumers.insert(id, (group, position));
+        ConsumerRegistration {
+            registry: self.clone(),
+            id,
+        }
+    }
+
+    pub fn snapshot(&self) -> Vec<(FeedGroupKey, ConsumerPosition)> {
+        self.lock().consumers.values().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().expect("no holder of this lock panics")
+    }
+}
+
+impl ConsumerRegistration {
+    pub fn update(&self, position: ConsumerPosition) {
+        if let Some((_, current)) = self.registry.lock().consumers.get_mut(&self.id) {
+            *current = position;
+        }
+    }
+}
+
+impl Drop for ConsumerRegistration {
+    fn drop(&mut self) {
+        self.registry.lock().consumers.remove(&self.id);
+    }
+}

@@ -1,0 +1,60 @@
+//! Requests about consumer sessions, for the leader of the group's shard. From [`Level::CONSUMER_SESSIONS`] on.
+
+use actors::id::ShardId;
+use actors::level::Level;
+use actors::ports::CallError;
+use serde::{Deserialize, Serialize};
+
+use super::feed::{group_limit_reached, propose};
+use super::protocol::Refused;
+use super::service::barrier;
+use super::{Request, Service};
+use crate::api::{FeedGroupKey, SessionAction, SessionCommit};
+use crate::feed::FeedChange;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CommitSession {
+    pub shard: ShardId,
+    pub group: FeedGroupKey,
+    pub commit: SessionCommit,
+}
+
+impl Request for CommitSession {
+    type Answer = Result<(), Refused>;
+
+    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+        let Self { shard, group, commit } = self;
+        if service.router.level.get() < Level::CONSUMER_SESSIONS {
+            return Err(CallError::NotLeader { shard, leader: None });
+        }
+        let handle = service.led(shard)?;
+        let (action, at) = (commit.action, service.admin()?.clock.now());
+        let change = FeedChange::CommitSession { group, at, commit };
+        Ok(match (propose(&handle.group, &change).await?, action) {
+            (true, _) => Ok(()),
+            (false, SessionAction::Open) => Err(group_limit_reached()),
+            (false, _) => Err(Refused("the session was taken over or deleted".to_owned())),
+        })
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadSessionOwner {
+    pub shard: ShardId,
+    pub group: FeedGroupKey,
+}
+
+/// `None`: the group does not exist, or has no owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionOwner(pub Option<String>);
+
+impl Request for ReadSessionOwner {
+    type Answer = SessionOwner;
+
+    async fn answer(self, service: &Service) -> Result<SessionOwner, CallError> {
+        let handle = service.led(self.shard)?;
+        barrier(&handle).await?;
+        let session = handle.group.shared.consumer_session(&self.group);
+        Ok(SessionOwner(session.map(|session| session.owner)))
+    }
+}
