@@ -103,7 +103,8 @@ def read() -> None:
         assert change.topic == f"devices/{device}/changes/twin", change.topic
         assert json.loads(change.payload)["device"] == device
         # Greetings, as Home Assistant sends them, do not end the connection.
-        everything.client.publish("homeassistant/status", "online", qos=1, retain=True).wait_for_publish(PATIENCE)
+        qos = 1 if version == mqtt.MQTTv5 else 0
+        everything.client.publish("homeassistant/status", "online", qos=qos, retain=True).wait_for_publish(PATIENCE)
         send(device, b"2")
         assert everything.next(device).payload == b"2"
         everything.close()

@@ -11,7 +11,7 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
-use cluster::catalog::access::{hash, parse};
+use cluster::catalog::access::{hash, parse, ApiToken};
 use cluster::quota::{ConnectionSlot, Counted, SlotPool, TenantSlot};
 use subtle::ConstantTimeEq as _;
 
@@ -210,6 +210,35 @@ impl Door {
         })
     }
 
+    /// Whether the reader may resume or delete a persistent session of `owner` (`docs/adr/0075`).
+    ///
+    /// # Errors
+    /// `Denied` names the owner and the remedies; `Unavailable` if the catalog cannot be confirmed.
+    pub async fn authorize_session(&self, reader: &Reader, owner: &str) -> Result<(), Refused> {
+        if reader.who() == owner || reader.authorize(Operation::DeleteGroup).is_ok() {
+            return Ok(());
+        }
+        // A token that this node does not know yet must not count as revoked.
+        if !self.backend.sync_catalog(SYNC_TIMEOUT).await {
+            return Err(Refused::Unavailable);
+        }
+        let access = self.backend.access().borrow().clone();
+        let is_permitted = match (owner.strip_prefix("token:"), &reader.by) {
+            (Some(owner_id), By::Token { id, .. }) => {
+                let token = access.tokens.get(id);
+                token.is_some_and(|token| succeeds(token, access.tokens.get(owner_id), now()))
+            }
+            _ => false,
+        };
+        match is_permitted {
+            true => Ok(()),
+            false => Err(refused(format!(
+                "the session of this client id belongs to {owner}; use another client id, or a token with that token's \
+                 name and permissions, or revoke that token, or delete the session with `holdfast group delete`"
+            ))),
+        }
+    }
+
     fn check(&self, reader: Reader) -> Result<Reader, Refused> {
         // A token that permits neither has no use on these protocols.
         if reader.authorize(Operation::SendMessage).is_err() {
@@ -337,6 +366,43 @@ impl Door {
         match is_good {
             true => self.check_enabled(reader.tenant),
             false => Err(refused("the token was revoked or has expired")),
+        }
+    }
+}
+
+/// Token rotation: whether `token` inherits the sessions of `owner`, which is `None` if it was revoked.
+fn succeeds(token: &ApiToken, owner: Option<&ApiToken>, now: Timestamp) -> bool {
+    let granted = |token: &ApiToken| Permissions::granted_of(token.tenant, &token.role, &token.scopes);
+    owner.is_none_or(|owner| {
+        owner.expires <= now || (owner.name == token.name && granted(owner).without(granted(token)).is_empty())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rotated_token_succeeds_a_valid_owner() {
+        let token = |name: &str, role: &str| ApiToken {
+            hash: [0; 32],
+            name: name.to_owned(),
+            tenant: None,
+            role: role.to_owned(),
+            scopes: Vec::new(),
+            created: Timestamp(0),
+            created_by: "config".to_owned(),
+            expires: Timestamp(100),
+        };
+        let reader = token("lake", "auditor");
+        for (owner, now, expected) in [
+            (Some(token("lake", "auditor")), 99, true),
+            (Some(token("billing", "auditor")), 99, false),
+            (Some(token("lake", "owner")), 99, false),
+            (Some(token("billing", "owner")), 100, true),
+            (None, 99, true),
+        ] {
+            assert_eq!(succeeds(&reader, owner.as_ref(), Timestamp(now)), expected, "{owner:?}");
         }
     }
 }

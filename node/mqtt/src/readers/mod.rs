@@ -7,6 +7,7 @@
 mod claims;
 mod filter;
 mod session;
+mod session_store;
 mod source;
 mod told;
 
@@ -60,10 +61,16 @@ pub struct Reading {
     pub keep_alive_secs: u16,
     /// QoS 1 messages it takes unacknowledged.
     receive_maximum: u16,
-    /// Goes on where it was when it is back.
-    lasts: bool,
+    /// The session expiry interval; 0: the session ends with the connection.
+    expiry_secs: u32,
     /// Has nothing to go on from.
     is_clean: bool,
+}
+
+impl Reading {
+    fn is_persistent(&self) -> bool {
+        self.expiry_secs > 0
+    }
 }
 
 /// Where it signs in, if this CONNECT is of one.
@@ -108,6 +115,14 @@ pub(super) async fn let_in(
     let Ok(place) = door.admit(signed.tenant, &shared.readers).await.map(Place::new) else {
         return Err((protocol, NoEntry::Busy));
     };
+    // SUBSCRIBE checks this again, but clients report and retry only a refused CONNECT.
+    if !request.client_id.is_empty() {
+        match session_store::authorize((&**shared, door), &signed, &request.client_id, peer).await {
+            Ok(()) => {}
+            Err(Refused::Denied(_)) => return Err((protocol, NoEntry::NotAuthorised)),
+            Err(_) => return Err((protocol, NoEntry::Unavailable)),
+        }
+    }
     let (client_id, assigned) = match &*request.client_id {
         "" => {
             let made = format!("reader-{:016x}", rand::random::<u64>());
@@ -136,7 +151,7 @@ pub(super) async fn let_in(
         peer,
         keep_alive_secs: request.keep_alive_secs,
         receive_maximum: request.client_receive_maximum.max(1),
-        lasts: request.expiry_secs > 0,
+        expiry_secs: request.expiry_secs,
         is_clean: request.clean_start,
     })
 }

@@ -9,6 +9,7 @@ mod subscriptions;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::num::NonZeroU16;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::session_store::SessionStore;
 use super::source::Source;
 use super::Reading;
 use crate::mailbox::Stop;
@@ -74,6 +76,7 @@ struct Session<'a> {
     reading: Reading,
     /// Tells it from every other connection.
     me: u64,
+    store: Rc<SessionStore>,
     sources: BTreeMap<Name, Source>,
     reads: FuturesUnordered<LocalBoxFuture<'static, ReadDone>>,
     look: Option<LocalBoxFuture<'static, Seen>>,
@@ -92,17 +95,20 @@ struct Session<'a> {
     heard_at: Instant,
     /// Since when the client has taken nothing of what waits for it.
     stuck_since: Option<Instant>,
+    has_logged_publish: bool,
 }
 
 impl Reading {
     /// Until the client has gone, or has to.
     pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(self, shared: &Shared, door: &Door, socket: &mut Socket<S>) {
         let now = Instant::now();
+        let me = rand::random();
         let mut session = Session {
             shared,
             door,
+            store: Rc::new(SessionStore::new(door.backend.clone(), &self, me)),
             reading: self,
-            me: rand::random(),
+            me,
             sources: BTreeMap::new(),
             reads: FuturesUnordered::new(),
             look: None,
@@ -117,6 +123,7 @@ impl Reading {
             last_id: 0,
             heard_at: now,
             stuck_since: None,
+            has_logged_publish: false,
         };
         let end = session.run(socket).await;
         metrics::ended(end.label());
@@ -128,7 +135,7 @@ impl Reading {
                 .protocol
                 .disconnect(&mut socket.output, code, end.label());
         }
-        session.say_how_far(&end);
+        session.commit_final_offsets(&end);
     }
 }
 
@@ -182,6 +189,9 @@ impl Session<'_> {
                     }
                     self.look_at = Instant::now() + LOOK;
                     self.begin_look();
+                    if self.store.needs_renewal() {
+                        self.commit_session(BTreeMap::new());
+                    }
                 }
             }
         }
@@ -201,6 +211,9 @@ impl Session<'_> {
         let silence = Duration::from_millis(u64::from(self.reading.keep_alive_secs) * 1_500);
         if let Err(end) = self.revalidate() {
             return Some(end);
+        }
+        if self.store.is_fenced() {
+            return Some(End::TakenOver);
         }
         if self
             .stuck_since
@@ -257,11 +270,20 @@ impl Session<'_> {
         }
     }
 
-    /// Nobody writes but devices. Programs that greet everybody when they connect are not sent away for it.
+    /// Only devices publish. A PUBACK of MQTT 3.1.1 cannot report a failure, so that connection is closed instead.
     fn refuse<S>(&mut self, publish: &Publish, socket: &mut Socket<S>) -> Result<bool, End> {
         metrics::publish_dropped("back_end");
+        let closes = publish.packet_id.is_some() && !self.reading.protocol.is_v5();
+        if !std::mem::replace(&mut self.has_logged_publish, true) || closes {
+            tracing::warn!(
+                peer = %self.reading.peer, client = self.reading.client_id, topic = ?publish.topic,
+                closes_connection = closes,
+                "publish rejected: a client with an API token can only subscribe"
+            );
+        }
         match (publish.qos, publish.packet_id) {
             (QoS::ExactlyOnce, _) => Err(End::Violation(Violation::Qos2)),
+            _ if closes => Err(End::NotAuthorised),
             (_, Some(packet_id)) => {
                 let no = PublishAckReason::NotAuthorized;
                 Ok(self

@@ -50,40 +50,49 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// In the background; what does not arrive is repeated with the next look, or by who goes on.
+    /// Commits in the background. After a failure, the next commit or the next consumer covers these offsets.
     pub(super) fn save(&self, group: Option<FeedGroupKey>, cursors: BTreeMap<FeedPart, FeedCursor>) {
         let (Some(group), false) = (group, cursors.is_empty()) else {
             return;
         };
+        if group == self.store.group {
+            return self.commit_session(cursors);
+        }
         let backend = self.backend().clone();
         actix_rt::spawn(async move {
             if let Err(error) = backend.move_group(group, Some(cursors), DEADLINE).await {
-                tracing::debug!(%error, "how far a back end has come is not noted");
+                tracing::debug!(%error, "failed to commit the offsets of a shared subscription");
             }
         });
     }
 
-    /// For whoever goes on, unless somebody does already.
-    pub(super) fn say_how_far(&mut self, end: &End) {
-        let ends_session = matches!(
-            end,
-            End::Goodbye {
-                expiry_secs: Some(0),
-                ..
+    /// Commits in the background, and renews the session's lease.
+    pub(super) fn commit_session(&self, cursors: BTreeMap<FeedPart, FeedCursor>) {
+        let store = self.store.clone();
+        actix_rt::spawn(async move {
+            if let Err(error) = store.commit(cursors).await {
+                tracing::debug!(%error, "failed to commit the offsets of an MQTT session");
             }
-        );
-        for (name, source) in std::mem::take(&mut self.sources) {
-            let group = source.group.clone();
-            match (name.is_empty(), end) {
-                (true, End::TakenOver) => {}
-                (true, _) if ends_session => {
-                    let (backend, Some(group)) = (self.backend().clone(), group) else {
-                        continue;
-                    };
-                    actix_rt::spawn(async move { drop(backend.move_group(group, None, DEADLINE).await) });
-                }
-                _ => self.save(group, source.farewell()),
-            }
+        });
+    }
+
+    /// At the end of the connection.
+    pub(super) fn commit_final_offsets(&mut self, end: &End) {
+        let own = self.sources.remove("");
+        for source in self.sources.values() {
+            self.save(source.group.clone(), source.farewell());
         }
+        let expiry_secs = match end {
+            End::TakenOver => return,
+            End::Goodbye { expiry_secs, .. } => *expiry_secs,
+            _ => None,
+        };
+        let cursors = own.map(|source| source.farewell()).unwrap_or_default();
+        let store = self.store.clone();
+        actix_rt::spawn(async move {
+            if let Err(error) = store.close(cursors, expiry_secs).await {
+                tracing::debug!(%error, "failed to close an MQTT session");
+            }
+        });
     }
 }

@@ -8,9 +8,9 @@ use actors::id::DeviceKey;
 use actors::ports::CallError;
 use cluster::api::{FeedCursor, FeedFrom, FeedGroupKey, FeedPart};
 use futures::future::try_join_all;
-use node_base::access::internal_group::MQTT_SESSION;
 use node_base::access::operation::Operation;
 use node_base::clock::now;
+use node_base::readers::Refused;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5::{SubscribeAckReason, UnsubscribeAckReason};
 
@@ -18,6 +18,7 @@ use super::{Session, DEADLINE, PAUSE};
 use crate::proto::Subscribe;
 use crate::readers::claims::Claim;
 use crate::readers::filter::{self, Filter};
+use crate::readers::session_store;
 use crate::readers::source::{cursor_of, Part};
 use crate::reasons::End;
 
@@ -29,7 +30,8 @@ const RESUBSCRIBE_WINDOW: Duration = Duration::from_secs(30);
 enum SubscribeError {
     /// Reported in the SUBACK.
     Rejected(SubscribeAckReason),
-    Unavailable(CallError),
+    /// Retryable; holds the cause for the log.
+    Unavailable(String),
 }
 
 impl From<SubscribeAckReason> for SubscribeError {
@@ -66,7 +68,7 @@ impl Session<'_> {
 
     async fn add(&mut self, text: &str, wanted: Filter) -> Result<(), SubscribeError> {
         let (filter, share) = filter::read(text)?;
-        let operation = match share.is_some() || self.reading.lasts {
+        let operation = match share.is_some() || self.reading.is_persistent() {
             true => Operation::ConsumeInGroup,
             false => Operation::ReadFeed,
         };
@@ -90,12 +92,15 @@ impl Session<'_> {
         if count >= FILTERS_MAX && !is_known {
             return Err(SubscribeAckReason::QuotaExceeded.into());
         }
+        if share.is_none() {
+            self.authorize_session().await?;
+        }
         let needed = self.parts_of(&wanted);
         match share {
             Some(_) => self.join(&name, &needed).await,
             None => self.begin(&needed).await,
         }
-        .map_err(SubscribeError::Unavailable)?
+        .map_err(|error| SubscribeError::Unavailable(error.to_string()))?
         .then_some(())
         .ok_or(SubscribeAckReason::QuotaExceeded)?;
         if share.is_none() && !is_known && self.connected_at.elapsed() < RESUBSCRIBE_WINDOW {
@@ -105,6 +110,17 @@ impl Session<'_> {
         source.filters.retain(|known| known.text != wanted.text);
         source.filters.push(wanted);
         Ok(())
+    }
+
+    /// Another token may have opened the session of this client id since the CONNECT.
+    async fn authorize_session(&self) -> Result<(), SubscribeError> {
+        let reading = &self.reading;
+        let context = (self.shared, self.door);
+        match session_store::authorize(context, &reading.signed, &reading.client_id, reading.peer).await {
+            Ok(()) => Ok(()),
+            Err(Refused::Denied(_)) => Err(SubscribeAckReason::NotAuthorized.into()),
+            Err(error) => Err(SubscribeError::Unavailable(error.to_string())),
+        }
     }
 
     /// Clients repeat their subscriptions one by one, and all share the session's offsets. So a further filter reads the
@@ -138,14 +154,14 @@ impl Session<'_> {
     /// Notes where what is not shared begins: where the client was before, if it wants to go on, or else at the end.
     /// `false`: there are too many groups.
     async fn begin(&mut self, needed: &BTreeSet<FeedPart>) -> Result<bool, CallError> {
-        let group = self.group(&format!("{MQTT_SESSION}{}", self.reading.client_id));
+        let group = self.store.group.clone();
         let known = self.sources.get("");
         let is_missing = |part: &&FeedPart| known.is_none_or(|source| !source.parts.contains_key(part));
         let missing: Vec<FeedPart> = needed.iter().filter(is_missing).copied().collect();
         if self.former.is_none() {
             let former = self.backend().feed_group(group.clone(), DEADLINE).await?;
-            if former.is_some() && self.reading.is_clean {
-                // Whoever begins anew shall not go on there later.
+            if former.is_some() && (self.reading.is_clean || !self.reading.is_persistent()) {
+                // A clean start discards the stored session. So does an expiry of 0, which resumes it one last time.
                 drop(self.backend().move_group(group.clone(), None, DEADLINE).await?);
             }
             let former = former.filter(|_| !self.reading.is_clean);
@@ -163,18 +179,15 @@ impl Session<'_> {
         begins.extend(again.collect::<Vec<_>>());
         self.former = Some(former);
         let leap = self.leap();
-        if self.reading.lasts && !begins.is_empty() {
+        if self.reading.is_persistent() && !begins.is_empty() {
             let claim = Claim::new(self.me, now());
             let cursors = begins.iter().map(|(part, next)| (*part, cursor_of(*next, claim)));
-            let moved = self
-                .backend()
-                .move_group(group.clone(), Some(cursors.collect()), DEADLINE);
-            if moved.await?.is_err() {
+            if !self.store.commit(cursors.collect()).await? {
                 return Ok(false);
             }
         }
         let source = self.sources.entry(String::new()).or_default();
-        source.group = self.reading.lasts.then_some(group);
+        source.group = self.reading.is_persistent().then_some(group);
         source
             .parts
             .extend(begins.into_iter().map(|(part, next)| (part, Part::from(next, leap))));
