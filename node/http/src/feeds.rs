@@ -287,6 +287,9 @@ pub struct CursorsGiven {
 pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
     let given: CursorsGiven = body.object(&[JSON])?;
     let key = key(&context, name.into_inner())?;
+    if key.is_dot_segment() {
+        return Err(Problem::new(Kind::BadParameter, "a group cannot be named `.` or `..`"));
+    }
     if internal_group::is_reserved(&key.name) {
         // Operators may reset an internal group. Only its route, subscription or link creates it.
         let known = context.app.backend.feed_group(key.clone(), context.left());
@@ -335,7 +338,14 @@ pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -
     for (topic, parts) in &given.cursors {
         let topic = topic_of(&context, topic)?;
         for (shard, next) in parts {
-            set((topic, shard_of(&context, shard)?), *next);
+            let part = (topic, shard_of(&context, shard)?);
+            let page = ask(&context, part, FeedFrom::Number(*next), 0, Duration::ZERO).await?;
+            if *next > page.upcoming {
+                let (topic, end) = (topic.name(), page.upcoming);
+                let detail = format!("offset {next} is beyond the end of {topic} in shard {shard}, which is {end}");
+                return Err(Problem::new(Kind::InvalidBody, detail));
+            }
+            set(part, *next);
         }
     }
     if cursors.is_empty() {

@@ -10,6 +10,7 @@ pub enum Code {
     UnknownTopicOrPartition = 3,
     NotLeaderOrFollower = 6,
     OffsetMetadataTooLarge = 12,
+    CoordinatorLoadInProgress = 14,
     CoordinatorNotAvailable = 15,
     NotCoordinator = 16,
     IllegalGeneration = 22,

@@ -147,7 +147,22 @@ pub async fn commit(client: &Client, version: i16, reader: &mut Reader<'_>) -> R
             codes.insert((name.clone(), *index), code);
         }
     }
-    let code = match may_commit(client, &group, &claim) {
+    let clears_offset = cursors.values().any(|cursor| cursor.next == FeedCursor::UNSET);
+    let mut code = may_commit(client, &group, &claim, clears_offset);
+    if code == Code::None {
+        let checks = cursors.iter().map(|(part, cursor)| {
+            let check = check_offset(client, &group, *part, cursor.next);
+            async move { (*part, check.await) }
+        });
+        let checked = join_all(checks).await;
+        for (part, code) in checked.into_iter().filter(|(_, code)| *code != Code::None) {
+            cursors.remove(&part);
+            codes.insert((part.0.name().to_owned(), i32::from(part.1 .0)), code);
+        }
+        // The group may have rebalanced during the reads.
+        code = may_commit(client, &group, &claim, clears_offset);
+    }
+    let code = match code {
         Code::None if cursors.is_empty() => Code::None,
         Code::None => match client.shared.backend.move_group(group, Some(cursors), DEADLINE).await {
             Ok(Ok(())) => Code::None,
@@ -174,11 +189,49 @@ pub async fn commit(client: &Client, version: i16, reader: &mut Reader<'_>) -> R
     Ok(out)
 }
 
-/// A member commits its own progress. A commit from outside the group sets offsets, as `holdfast group reset` does.
-fn may_commit(client: &Client, group: &FeedGroupKey, claim: &Claim) -> Code {
+/// A group with an offset beyond the end of a partition would skip the records up to that offset without an error.
+async fn check_offset(client: &Client, group: &FeedGroupKey, part: FeedPart, offset: u64) -> Code {
+    if offset == FeedCursor::UNSET {
+        return Code::None;
+    }
+    let (backend, (topic, shard)) = (&client.shared.backend, part);
+    let query = FeedQuery {
+        shard,
+        feed: client.feed(topic),
+        from: FeedFrom::Number(offset),
+        bytes_max: 0,
+        wait_ms: 0,
+    };
+    match backend.feed(query, 0).await {
+        Ok(page) if offset <= page.upcoming => Code::None,
+        Ok(page) => {
+            tracing::warn!(
+                peer = %client.peer, group = ?group.name, topic = topic.name(), %shard, offset, end = page.upcoming,
+                "offset commit rejected: the offset is beyond the end of the partition"
+            );
+            Code::OffsetOutOfRange
+        }
+        // Clients repeat unchanged offsets in every commit, so an unavailable shard must not fail those.
+        Err(_) => {
+            let stored = backend.feed_group(group.clone(), DEADLINE).await.ok().flatten();
+            let committed = stored.and_then(|stored| stored.cursors.get(&part).map(|cursor| cursor.next));
+            match committed.is_some_and(|committed| offset <= committed) {
+                true => Code::None,
+                false => Code::CoordinatorLoadInProgress,
+            }
+        }
+    }
+}
+
+/// A member commits its own progress. A commit from outside the group, or one that clears an offset, sets offsets as
+/// `holdfast group reset` does.
+fn may_commit(client: &Client, group: &FeedGroupKey, claim: &Claim, clears_offset: bool) -> Code {
+    if group.is_dot_segment() {
+        return Code::InvalidGroupId;
+    }
     let groups = &client.shared.groups;
     let is_from_member = claim.generation >= 0;
-    let operation = match is_from_member {
+    let operation = match is_from_member && !clears_offset {
         true => Operation::ConsumeInGroup,
         false => Operation::SetOffsets,
     };

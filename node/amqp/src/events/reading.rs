@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actors::feed::{FeedId, Record, Topic};
 use actors::id::{ShardId, TenantId};
+use cluster::active_consumers::{ConsumerPosition, ConsumerRegistration};
 use cluster::api::{FeedCursor, FeedFrom, FeedGroupKey, FeedPage, FeedQuery, GROUP_NAME_BYTES_MAX};
 use cluster::quota::TenantSlot;
 use node_base::access::internal_group::{EVENT_HUB, FEEDBACK};
@@ -55,6 +56,8 @@ pub struct Reading {
     is_read: bool,
     group: FeedGroupKey,
     epoch: Option<u64>,
+    /// Reports the lag of a reader without an epoch, which stores no offsets.
+    registration: Option<ConsumerRegistration>,
     tracks_last_enqueued: bool,
     look_at: Instant,
     /// One of those that a node has room for.
@@ -146,6 +149,7 @@ impl Client {
             is_read: false,
             group: FeedGroupKey { tenant, name },
             epoch,
+            registration: None,
             tracks_last_enqueued: attach.desires(RUNTIME_METRIC),
             look_at: Instant::now() + LOOK,
             _place: place,
@@ -241,6 +245,9 @@ impl Client {
         }
         reading.is_read = false;
         reading.from = FeedFrom::Number(page.next());
+        if let Some(registration) = &reading.registration {
+            registration.update(ConsumerPosition::Reading(reading.part(), page.next()));
+        }
         let (tenant, topic, shard) = (reading.tenant, reading.topic, reading.shard);
         let mut count = 0;
         for (number, bytes) in page.records().filter(|(_, bytes)| !bytes.is_empty()) {
@@ -354,6 +361,10 @@ async fn begin(backend: &dyn Backend, mut reading: Reading) -> Result<Reading, E
         return Err(stolen("a reader with a higher epoch has the partition"));
     }
     look.renew(backend).await.map_err(busy)?;
+    if reading.epoch.is_none() {
+        let position = ConsumerPosition::Reading(reading.part(), page.from);
+        reading.registration = Some(backend.active_consumers().register(reading.group.clone(), position));
+    }
     Ok(reading)
 }
 

@@ -157,7 +157,7 @@ metrics_table! {
     FEED_TRIMMED Counter "holdfast_feed_trimmed_bytes_total" [] "bytes"
         "Records of feeds that were too old or too many, and went.";
     CONSUMER_LAG Gauge "holdfast_consumer_group_lag" ["tenant", "group", "topic"] "records"
-        "Records after a consumer group's committed offsets, in all shards. Only the group's coordinator reports it.";
+        "Records after a consumer group's committed offsets, in all shards. The group's coordinator reports it; for an Event Hubs reader without an epoch, the node that serves it.";
     CONSUMER_EXPIRED Gauge "holdfast_consumer_group_expired_records" ["tenant", "group", "topic"] "records"
         "Records after a consumer group's committed offsets that retention has deleted.";
     KAFKA_CONNECTIONS Gauge "holdfast_kafka_connections" [] "connections"

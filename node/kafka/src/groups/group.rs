@@ -8,15 +8,18 @@
 //! ```
 //! Time is handed in; whoever waits has a channel on which the answer comes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use actors::feed::Topic;
 use actors::time::Timestamp;
+use cluster::active_consumers::ConsumerRegistration;
 use rand::Rng as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::error::Code;
+use crate::wire::Reader;
 
 pub const MEMBERS_MAX: usize = 256;
 /// Silence after which a member is gone, as clients may ask for it.
@@ -89,6 +92,8 @@ pub struct Group {
     protocol: String,
     leader: String,
     members: BTreeMap<String, Member>,
+    /// Gives the group a lag series before its first commit.
+    pub registration: Option<ConsumerRegistration>,
 }
 
 /// For whoever asks how a group is.
@@ -120,11 +125,23 @@ impl Group {
             protocol: String::new(),
             leader: String::new(),
             members: BTreeMap::new(),
+            registration: None,
         }
     }
 
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
+    }
+
+    pub fn is_leader(&self, member: &str) -> bool {
+        self.leader == member
+    }
+
+    /// The topics to which any member subscribes.
+    pub fn subscribed_topics(&self) -> Vec<Topic> {
+        let members = self.members.values();
+        let topics = members.flat_map(|member| member.join.topics(&self.protocol));
+        topics.collect::<BTreeSet<Topic>>().into_iter().collect()
     }
 
     pub fn join(&mut self, join: Join, now: Instant) -> Result<oneshot::Receiver<Joined>, Code> {
@@ -412,6 +429,14 @@ impl Group {
 impl Join {
     fn has(&self, protocol: &str) -> bool {
         self.protocols.iter().any(|(name, _)| name == protocol)
+    }
+
+    /// Every version of the consumer protocol's metadata begins with its version and the subscribed topics.
+    fn topics(&self, protocol: &str) -> Vec<Topic> {
+        let metadata = self.metadata(protocol);
+        let mut reader = Reader::new(&metadata);
+        let names = reader.i16().and_then(|_| reader.list(Reader::text)).unwrap_or_default();
+        names.iter().filter_map(|name| Topic::named(name)).collect()
     }
 
     fn metadata(&self, protocol: &str) -> Vec<u8> {

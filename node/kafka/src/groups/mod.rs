@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::id::TenantId;
+use cluster::active_consumers::ConsumerPosition;
 use cluster::api::{FeedGroupKey, GROUP_NAME_BYTES_MAX};
 use cluster::quota::{Resource, SharedLimit};
 use node_base::backend::Backend;
@@ -86,6 +87,10 @@ impl Groups {
     }
 
     pub fn join(&self, key: &FeedGroupKey, join: Join) -> Result<oneshot::Receiver<Joined>, Code> {
+        // Not in `check`: a group of this name from an earlier version can still be described and deleted.
+        if key.is_dot_segment() {
+            return Err(Code::InvalidGroupId);
+        }
         self.check(key)?;
         let mut groups = self.groups.borrow_mut();
         if !groups.contains_key(key) {
@@ -110,7 +115,14 @@ impl Groups {
         claim: &Claim,
         assignments: Vec<(String, Vec<u8>)>,
     ) -> Result<oneshot::Receiver<Synced>, Code> {
-        self.with(key, |group| group.sync(claim, assignments, Instant::now()))?
+        self.with(key, |group| -> Result<_, Code> {
+            let synced = group.sync(claim, assignments, Instant::now())?;
+            if group.is_leader(&claim.member) {
+                let position = ConsumerPosition::Subscribed(group.subscribed_topics());
+                group.registration = Some(self.backend.active_consumers().register(key.clone(), position));
+            }
+            Ok(synced)
+        })?
     }
 
     pub fn heartbeat(&self, key: &FeedGroupKey, claim: &Claim) -> Code {
