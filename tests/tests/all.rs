@@ -16,6 +16,7 @@ mod client_console;
 mod client_consumers;
 mod client_events;
 mod client_gateway;
+mod client_groups;
 mod client_guarantees;
 mod client_http;
 mod client_identity;

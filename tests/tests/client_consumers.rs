@@ -14,40 +14,44 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{json, Value};
 
-const NO_MEMBER: (i32, &str) = (-1, "");
+use super::client_groups::SessionOptions;
+
+pub(super) const NO_MEMBER: (i32, &str) = (-1, "");
 const UNKNOWN_MEMBER_ID: i16 = 25;
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
-const GROUP_AUTHORIZATION_FAILED: i16 = 30;
+pub(super) const GROUP_AUTHORIZATION_FAILED: i16 = 30;
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
-const MQTT_NOT_AUTHORIZED: u8 = 0x87;
+pub(super) const MQTT_NOT_AUTHORIZED: u8 = 0x87;
 const MQTT_SERVER_UNAVAILABLE: u8 = 0x88;
 const MQTT_SERVER_BUSY: u8 = 0x89;
 const MQTT_QUOTA_EXCEEDED: u8 = 0x97;
 const AMQP_UNAUTHORIZED: &str = "amqp:unauthorized-access";
 const AMQP_SERVER_BUSY: &str = "com.microsoft:server-busy";
-const PARTITION: &str = "telemetry/ConsumerGroups/$Default/Partitions/0";
-const TELEMETRY: &str = "devices/+/telemetry/#";
+pub(super) const PARTITION: &str = "telemetry/ConsumerGroups/$Default/Partitions/0";
+pub(super) const TELEMETRY: &str = "devices/+/telemetry/#";
 
 /// One shard, with the device `pump`.
-fn cluster(nodes: u16) -> Cluster {
+pub(super) fn cluster(nodes: u16) -> Cluster {
     let cluster = Cluster::up_with_options(nodes, &["--shards", "1", "--allow-drills"], &[]);
     cluster.http(1).send("PUT", "/api/v1/devices/pump", &[], "").expect(201);
     cluster
 }
 
-fn send(http: &Http, body: impl Into<Vec<u8>>) {
+pub(super) fn send(http: &Http, body: impl Into<Vec<u8>>) {
     http.send("POST", "/api/v1/devices/pump/telemetry", &[], body)
         .expect(201);
 }
 
-struct Token {
-    id: String,
-    secret: String,
+pub(super) struct Token {
+    pub id: String,
+    pub secret: String,
     permissions: Vec<Value>,
 }
 
-fn create_token(http: &Http, tenant: Option<&str>, mut settings: Value) -> Token {
-    settings["name"] = json!("consumer");
+pub(super) fn create_token(http: &Http, tenant: Option<&str>, mut settings: Value) -> Token {
+    if settings["name"].is_null() {
+        settings["name"] = json!("consumer");
+    }
     let headers: Vec<_> = tenant.map(|name| ("Holdfast-Tenant", name)).into_iter().collect();
     let created = http.send("POST", "/api/v1/tokens", &headers, settings.to_string());
     let created = created.expect(201).json();
@@ -58,11 +62,11 @@ fn create_token(http: &Http, tenant: Option<&str>, mut settings: Value) -> Token
     }
 }
 
-fn kafka(node: &Node, token: &str) -> Result<Kafka, Option<i16>> {
+pub(super) fn kafka(node: &Node, token: &str) -> Result<Kafka, Option<i16>> {
     Kafka::sign_in(node.kafka.unwrap(), token)
 }
 
-fn amqp(node: &Node, token: &str) -> Result<Amqp, String> {
+pub(super) fn amqp(node: &Node, token: &str) -> Result<Amqp, String> {
     Amqp::sign_in(node.amqp.unwrap(), token)
 }
 
@@ -86,7 +90,7 @@ fn subscribe(node: &Node, token: &str, filter: &str) -> Result<Raw, u8> {
     }
 }
 
-fn contains(bytes: &[u8], text: &str) -> bool {
+pub(super) fn contains(bytes: &[u8], text: &str) -> bool {
     bytes.windows(text.len()).any(|window| window == text.as_bytes())
 }
 
@@ -172,6 +176,16 @@ impl Probe<'_> {
             ("set a group's offsets", "Kafka") => self.kafka(|client| client.commit(&self.group("set"), NO_MEMBER, 1)),
             ("delete a group", "HTTP") => self.http("DELETE", &format!("groups/{}", self.group("delete")), ""),
             ("delete a group", "Kafka") => self.kafka(|client| client.delete_group(&self.group("delete"))),
+            ("delete a group", "MQTT") => {
+                let id = &self.token.id;
+                let other = create_token(self.admin, None, json!({"name": id, "role": "auditor"}));
+                drop(
+                    SessionOptions::persistent(id)
+                        .subscribe(self.node.mqtt, &other.secret)
+                        .unwrap(),
+                );
+                self.mqtt(|node, token| SessionOptions::clean(id).subscribe(node.mqtt, token).map(drop))
+            }
             ("send a message to a device", "HTTP") => self.http("POST", "devices/pump/messages", r#"{"payload":1}"#),
             ("send a message to a device", "AMQP") => self.amqp(|client| client.sender("/messages/devicebound")),
             ("read a device's feedback", "HTTP") => self.http("GET", "devices/pump/messages/feedback", ""),
@@ -521,7 +535,7 @@ fn a_persistent_session_resumes_each_of_its_subscriptions() {
 fn kafka_clients_get_kafkas_answers() {
     let cluster = cluster(1);
     let mut client = kafka(&cluster.node(1), &cluster.file().token).unwrap();
-    assert_eq!(client.commit("billing", NO_MEMBER, 3), 0);
+    assert_eq!(client.commit("billing", NO_MEMBER, 0), 0);
     assert_eq!(client.commit("billing", NO_MEMBER, -1), 0);
     assert_eq!(client.committed("billing"), -1);
 

@@ -203,6 +203,15 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
             .iter()
             .map(|cursor| cursor["behind"].as_u64().unwrap());
         assert_eq!(lags.sum::<u64>(), 2);
+        let nodes = [1, 2, 3].map(|id| fleet.http(id));
+        let metric = |name: &str| -> f64 {
+            let series = format!(r#"holdfast_consumer_group_{name}{{tenant="default",group="billing","#);
+            nodes.iter().map(|node| node.metric(&series)).sum()
+        };
+        eventually("the lag metric skips the gap in the offsets", || {
+            (metric("lag") == 2.0).then_some(())
+        });
+        assert_eq!(metric("expired_records"), 0.0);
 
         ok(&fleet, &["backup", "resume"]);
         let verdict = ok(&fleet, &["audit", "verify", "--heads", text(&heads)]);

@@ -8,7 +8,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -20,6 +21,8 @@ use holdfast_tests::clients::raw::{self, Raw};
 use holdfast_tests::clients::{deploy, eventually};
 use holdfast_tests::harness::eventually_true;
 use serde_json::Value;
+
+use super::client_groups::SessionOptions;
 
 const TOKEN: &str = "a-token-that-opens-nothing-else";
 
@@ -536,4 +539,70 @@ fn a_device_that_a_release_deleted_is_purged_after_the_upgrade() {
         twin["desired"]
     );
     assert_eq!(node.http.metric("holdfast_apply_mismatch_total"), 0.0);
+}
+
+/// Serves one webhook request, and rejects a body that contains `poison`. Returns the body if it was accepted.
+fn serve_webhook(mut stream: &TcpStream) -> Option<String> {
+    stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
+    let mut request = BufReader::new(stream);
+    let lines = (&mut request).lines().map_while(Result::ok);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| {
+        let line = line.to_ascii_lowercase();
+        line.strip_prefix("content-length:")?.trim().parse::<usize>().ok()
+    })?;
+    let mut body = vec![0; length];
+    request.read_exact(&mut body).ok()?;
+    let body = String::from_utf8(body).ok()?;
+    let status = if body.contains("poison") { 400 } else { 200 };
+    let response = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+    stream.write_all(response.as_bytes()).ok()?;
+    (status == 200).then_some(body)
+}
+
+#[test]
+fn routes_and_sessions_work_below_feature_level_2() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = deploy::file("tests/released/85a7ab0b.tar.gz");
+    tar(&["--no-same-owner", "-xzf"], &archive, dir.path());
+    let node = Node::start(dir.path());
+    let http = &node.http;
+    let level = || http.get("/api/v1/cluster").json()["feature_level"].clone();
+    // The destination `nowhere`.
+    let webhook = TcpListener::bind(("127.0.0.1", node.mqtt.port() + 3)).unwrap();
+    webhook.set_nonblocking(true).unwrap();
+    let route = r#"{"feed":"telemetry","to":"nowhere"}"#;
+    assert!(http.send("PUT", "/api/v1/routes/all", &[], route).status < 300);
+    let skip_one_record = |refused: u64| {
+        let good = format!("good-{refused}");
+        for body in ["poison", good.as_str()] {
+            http.send("POST", "/api/v1/devices/pump/telemetry", &[], format!("{body:?}"))
+                .expect(201);
+        }
+        let mut delivered = String::new();
+        eventually("the route skips the rejected record and delivers the next", || {
+            while let Ok((stream, _)) = webhook.accept() {
+                delivered += &serve_webhook(&stream).unwrap_or_default();
+            }
+            let route = http.get("/api/v1/routes/all").expect(200).json();
+            (delivered.contains(&good) && route["refused"] == refused && route["behind"] == 0).then_some(route)
+        })
+    };
+    let unstored = || http.metric("holdfast_route_dead_letters_unstored_total{");
+
+    drop(SessionOptions::persistent("lake").subscribe(node.mqtt, TOKEN).unwrap());
+    assert_eq!(skip_one_record(1)["dead_letters"], 0);
+    assert_eq!(unstored(), 1.0);
+    let dead_letters = http.get("/api/v1/routes/all/dead-letters").expect(200).json();
+    assert_eq!(dead_letters["items"], serde_json::json!([]));
+    http.send("DELETE", "/api/v1/routes/pager", &[], "").expect(204);
+    assert_eq!(level()["used"], 1);
+
+    eventually("the node has registered", || (level()["spoken"] != 1).then_some(()));
+    http.send("POST", "/api/v1/cluster/level", &[], "").expect(200);
+    eventually("the level is raised", || (level()["used"] != 1).then_some(()));
+    assert_eq!(skip_one_record(2)["dead_letters"], 1);
+    assert_eq!(unstored(), 1.0);
+    let mut resumed = SessionOptions::persistent("lake").subscribe(node.mqtt, TOKEN).unwrap();
+    assert!(String::from_utf8_lossy(&resumed.next_packet().unwrap().1).contains("poison"));
 }

@@ -142,7 +142,9 @@ impl Kafka {
     /// # Errors
     /// The error code of JoinGroup.
     pub fn join(&mut self, group: &str) -> Result<(i32, String), i16> {
-        let protocols = one(&[text("range"), blob(&[])].concat());
+        // Version 0 of the consumer protocol: the topics, and no user data.
+        let subscription = [vec![0, 0], one(&text(TOPIC)), blob(&[])].concat();
+        let protocols = one(&[text("range"), blob(&subscription)].concat());
         let session_ms = 60_000_i32.to_be_bytes().to_vec();
         let body = [text(group), session_ms, text(""), text("consumer"), protocols].concat();
         let mut response = self.call((11, 0), &body);
