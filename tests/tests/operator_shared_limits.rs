@@ -110,6 +110,25 @@ fn several_tenants_together_leave_enrollment_groups_for_another() {
     }
 }
 
+/// Nine tenants at their own limit of 100 would use all 900 tokens of the cluster's tenants.
+#[test]
+fn several_tenants_together_leave_api_tokens_for_another() {
+    let cluster = Cluster::up(1);
+    let admin = cluster.http(1);
+    let tokens: Vec<String> = (0..29).map(|n| tenant(&admin, &format!("t{n}"))).collect();
+    let fill = |token: &str| {
+        let http = Http::new(cluster.node(1).http, token);
+        let body = r#"{"name":"test","role":"auditor"}"#;
+        let create = |_| (http.send("POST", "/api/v1/tokens", &[JSON], body).status == 201).then_some(());
+        // With the one that it has already.
+        exhaust(create).len() + 1
+    };
+    // Half of 900 is reserved for 30 tenants, 15 each; the other half is used up by the first six.
+    let counts: Vec<usize> = tokens[..7].iter().map(|token| fill(token)).collect();
+    assert_eq!(counts, [100, 100, 100, 100, 100, 40, 15]);
+    assert_eq!(share_refusals(&admin, "t6", "api_tokens"), 1.0);
+}
+
 #[test]
 fn a_deleted_device_is_purged_and_its_etag_is_not_reused() {
     let cluster = Cluster::up(1);
