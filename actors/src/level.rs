@@ -49,6 +49,9 @@ impl Level {
     pub const JOB_DRIVER_CONTACT: Self = Self(2);
     /// The catalog refuses a step of the job driver that would undo an operator's `job advance`.
     pub const JOB_ADVANCE_KEPT: Self = Self(2);
+    /// The job driver grants start permits and extends waves, rates may be per hour, and devices keep undo records of
+    /// twin patches.
+    pub const JOB_CONTROL: Self = Self(2);
     /// The catalog records the last evaluated window of each group rule.
     pub const GROUP_WINDOWS: Self = Self(2);
     /// A restored cluster is paused until it is resumed, and its shards renumber in their logs.

@@ -490,7 +490,7 @@ kinds! {
     OrdinalAdvanced, SessionCommandRefused, WillDropped,
     MessageQueued, MessageSent, MessageEnded, DeadLetterDropped, DeadLetterReplayed,
     FeedbackTrimmed, MessagesNudged, CredentialsChanged, Audited, Enrolled,
-    BatchRecorded, PacketRepeated, ShareChanged, SettingsHeld,
+    BatchRecorded, PacketRepeated, ShareChanged, SettingsHeld, JobUndoChanged,
     RuleMoved, AlarmChanged, NoticesSettled, Rejections,
 }
 

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod common;
+#[path = "shares/control.rs"]
+mod control;
 
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use actors::device::jobs::{
 use actors::device::*;
 use actors::expr::{Expr, Words};
 use actors::id::{Gateway, TenantId};
+use actors::level::Level;
 use actors::time::Timestamp;
 use common::lamp;
 
@@ -104,11 +107,12 @@ impl Story {
         self.stand();
     }
 
-    /// A job whose share the device has taken.
+    /// A job that is assigned to the device, and started if nothing blocks it.
     fn job(&mut self, job: Order) -> Answer {
         self.order(job);
         let place = place_of(JOB, &lamp());
-        self.ask(Command::Share(ShareAsk::Take { job: JOB, place })).unwrap()
+        self.ask(Command::Share(ShareAsk::Take { job: JOB, place })).unwrap();
+        self.ask(start(JOB)).unwrap()
     }
 
     fn connect(&mut self) {
@@ -156,9 +160,10 @@ impl Story {
         })
     }
 
+    /// One round of the dispatcher.
     fn tend(&mut self) -> Vec<JobId> {
-        match self.ask(Command::Share(ShareAsk::Tend)).unwrap() {
-            Answer::Calls(calls) => calls,
+        match self.ask(start(JOB)).unwrap() {
+            Answer::Started(jobs) => jobs,
             other => panic!("{other:?}"),
         }
     }
@@ -196,6 +201,11 @@ impl Story {
             .as_deref()
             .unwrap_or("{}")
     }
+}
+
+fn start(job: JobId) -> Command {
+    let level = Level::SPOKEN;
+    Command::Share(ShareAsk::Start { job, level })
 }
 
 fn reports(story: &mut Story, json: &str) -> Command {
@@ -371,11 +381,10 @@ fn a_method_is_called_once_and_only_where_somebody_is() {
         payload: "null".into(),
         timeout_secs: 10,
     };
-    assert_eq!(story.job(order(call)), Answer::Calls(vec![]));
+    assert_eq!(story.job(order(call)), Answer::Started(vec![]));
     assert_eq!(story.is(), "waiting/offline");
     story.connect();
-    assert_eq!(story.is(), "waiting/offline", "whoever calls it looks at what is due");
-    assert!(story.state.due().shares.is_some_and(|due| due <= story.now));
+    assert_eq!(story.is(), "waiting/turn", "it queues for the dispatcher");
     assert_eq!(story.tend(), [JOB]);
     assert_eq!(story.tend(), []);
     let returned = |returned| Command::Share(ShareAsk::Returned { job: JOB, returned });
@@ -442,7 +451,7 @@ fn a_call_whose_caller_died_is_not_made_again() {
         payload: "null".into(),
         timeout_secs: 10,
     };
-    assert_eq!(story.job(order(call)), Answer::Calls(vec![JOB]));
+    assert_eq!(story.job(order(call)), Answer::Started(vec![JOB]));
     story.now = story.now.plus_millis(HOUR_MS);
     assert_eq!(story.share(Command::Share(ShareAsk::Tend)), "failed/silent");
 }
@@ -540,6 +549,8 @@ fn a_device_that_is_busy_is_left_alone() {
     story.job(order(desired(r#"{"a":1}"#)));
     assert_eq!((story.is().as_str(), story.desired_changes), ("waiting/busy", 0));
     story.report(r#"{"busy":false}"#);
+    assert_eq!(story.is(), "waiting/turn");
+    story.tend();
     assert_eq!(story.is(), "sent/unseen");
 }
 
@@ -649,7 +660,9 @@ fn a_changed_configuration_waits_for_the_devices_turn() {
     job.opened += 1;
     story.standing.configurations.insert(TenantId::DEFAULT, vec![base]);
     story.order(job);
-    assert_eq!(story.share(Command::Share(ShareAsk::Tend)), "done/proved");
+    story.write(Origin::Operator, Section::Tags, r#"{"a":2}"#).unwrap();
+    assert_eq!(story.desired(), r#"{"interval":60}"#, "the rate holds in an open wave");
+    assert_eq!(story.share(start(JOB)), "done/proved");
     assert_eq!(story.desired(), r#"{"interval":90}"#);
 }
 

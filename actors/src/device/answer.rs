@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::credentials::{Credentials, CredentialsKind};
-use super::jobs::{JobId, Shares, Why};
+use super::jobs::{JobId, Shares};
 use super::messages::{DeadLetter, Queued};
 use super::rejections::{RejectionCommand, Rejections};
 use super::twin::told_section;
@@ -77,8 +77,8 @@ pub enum Answer {
         status: Status,
     },
     Shares(Box<Shares>),
-    /// Methods that are to be called now, each once, for these jobs.
-    Calls(Vec<JobId>),
+    /// The jobs whose executions the command started. The sender calls their methods, if they have any.
+    Started(Vec<JobId>),
     /// The list as it was before the command.
     Rejections(Box<Rejections>),
 }
@@ -238,15 +238,7 @@ pub fn answer(id: &DeviceId, before: &DeviceState, after: &DeviceState, command:
         Command::Rejections(RejectionCommand::Record(..)) => Answer::Done,
         Command::Rejections(_) => Answer::Rejections(before.rejections.clone().unwrap_or_default()),
         Command::ReadShares => Answer::Shares(Box::new(after.shares().clone())),
-        Command::Share(_) => Answer::Calls(
-            events
-                .iter()
-                .filter_map(|event| match event {
-                    Event::ShareChanged(share) if share.why == Why::Called => Some(share.job),
-                    _ => None,
-                })
-                .collect(),
-        ),
+        Command::Share(_) => Answer::Started(started_jobs(before, events)),
         Command::CloseSession { .. }
         | Command::SettleMessages { .. }
         | Command::Subscribe { .. }
@@ -461,4 +453,13 @@ fn left(command: &Command, events: &[Event]) -> u32 {
         _ => false,
     };
     u32::try_from(events.iter().filter(counts).count()).unwrap_or(u32::MAX)
+}
+
+fn started_jobs(before: &DeviceState, events: &[Event]) -> Vec<JobId> {
+    let was_waiting = |job| before.shares().of(job).is_some_and(|share| share.begun_at.is_none());
+    let started = events.iter().filter_map(|event| match event {
+        Event::ShareChanged(share) if share.begun_at.is_some() && was_waiting(share.job) => Some(share.job),
+        _ => None,
+    });
+    started.collect()
 }

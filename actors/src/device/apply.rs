@@ -92,6 +92,10 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             let shares = state.shares.get_or_insert_default();
             require(shares.put(share), "the share has ended before")?;
         }
+        Event::JobUndoChanged(records) => {
+            require(state.registration.is_some(), "the device is not registered")?;
+            state.shares.get_or_insert_default().undo.clone_from(records);
+        }
         Event::SettingsHeld(held) => {
             require(state.registration.is_some(), "the device is not registered")?;
             state.shares.get_or_insert_default().held.clone_from(held);

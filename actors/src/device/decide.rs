@@ -3,6 +3,7 @@
 //! Knows the state, the policy and the time it is handed, nothing else. Writes over a session go
 //! through [`DecisionContext::over_session`], which gives each its turn.
 
+mod firmware;
 mod messages;
 mod registry;
 mod sections;
@@ -10,6 +11,7 @@ mod session;
 mod settings;
 mod shares;
 mod telemetry;
+mod withdrawal;
 
 use super::{Command, DeviceState, Event, Fence, Origin, Policy, Refusal, Registration, Session, Status};
 use crate::id::DeviceKey;

@@ -150,6 +150,8 @@ pub enum Event {
     VersionsInherited(Box<VersionFloor>),
     /// From [`crate::level::Level::REJECTIONS`] on.
     Rejections(RejectionEvent),
+    /// All undo records of the device's job executions. From [`crate::level::Level::JOB_CONTROL`] on.
+    JobUndoChanged(Vec<super::jobs::PatchUndo>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -107,8 +107,9 @@ fn standing() -> Standing {
 
 fn share_ask() -> impl Strategy<Value = ShareAsk> {
     prop_oneof![
-        2 => (1..6u64, any::<u32>()).prop_map(|(job, place)| ShareAsk::Take { job: JobId(job), place }),
-        2 => Just(ShareAsk::Tend),
+        3 => (1..6u64, any::<u32>()).prop_map(|(job, place)| ShareAsk::Take { job: JobId(job), place }),
+        1 => Just(ShareAsk::Tend),
+        4 => (1..4u64).prop_map(|job| ShareAsk::Start { job: JobId(job), level: actors::level::Level::SPOKEN }),
         1 => number().prop_map(|version| ShareAsk::Seen { version }),
     ]
 }

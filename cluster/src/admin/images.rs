@@ -27,6 +27,16 @@ impl AdminRequest for ImageChange {
         let (tenant, id) = self.about();
         let images = admin.images.borrow().clone();
         images.judge(&self).map_err(refused)?;
+        if matches!(self, Self::Remove { .. }) {
+            let jobs = admin.jobs.borrow().clone();
+            let link = format!("/artifacts/{}?", id.digits());
+            let mut active = jobs.of(tenant).filter(|(_, job)| job.stage.is_active());
+            if let Some((job, _)) = active.find(|(_, job)| job.plan.firmware_order_contains(&link)) {
+                let reason =
+                    format!("job {job} is installing this image; wait for it, or run `holdfast job stop {job}`");
+                return Err(denied(DeniedKind::Conflict, reason));
+            }
+        }
         let known = images.get(tenant, id);
         let added = match &self {
             Self::Add { image, .. } => Some(image.clone()),

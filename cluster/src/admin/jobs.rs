@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
 use crate::catalog::jobs::{ConfigurationRecord, Job, JobChange, Stage, CONFIGURATIONS_MAX, RUNNING_MAX};
-use crate::catalog::plan::{Plan, SettingsText, Target};
+use crate::catalog::plan::{Plan, Rate, SettingsText, Target};
 use crate::catalog::{CatalogCommand, Jobs};
 
 /// Attempts at the next free id.
@@ -53,11 +53,22 @@ impl AdminRequest for Box<CreateJob> {
         if *admin.level.borrow() < self.expression_level() {
             return Err(denied(DeniedKind::Conflict, actors::expr::UPGRADE_NEEDED));
         }
+        let is_hourly = self
+            .plan
+            .waves
+            .iter()
+            .any(|wave| wave.rate.is_some_and(Rate::is_hourly));
+        if is_hourly && *admin.level.borrow() < Level::JOB_CONTROL {
+            let reason =
+                "a rate that is no whole number per minute needs feature level 2; upgrade all nodes, then run \
+                 `holdfast cluster upgrade --finish`";
+            return Err(denied(DeniedKind::Conflict, reason));
+        }
         let by = admin.by.as_ref().map(|by| by.who.clone()).unwrap_or_default();
         let now = admin.clock.now();
         for _ in 0..ATTEMPTS {
             let jobs = admin.jobs.borrow().clone();
-            if let Some(made) = self.made_before(&jobs) {
+            if let Some(made) = self.made_before(&jobs).or_else(|| self.unchanged_configuration(&jobs)) {
                 return Ok(JobCreated(made));
             }
             if self.plan.target.is_of_rule() && !jobs.has_room_for_rules(self.tenant) {
@@ -123,6 +134,21 @@ impl CreateJob {
         let own = notice(&self.plan)?;
         let mut all = jobs.of(self.tenant);
         all.find_map(|(id, job)| (notice(&job.plan)? == own).then_some(id))
+    }
+
+    /// The job of the stored configuration, if this request would store the same again. A rollout that was stopped,
+    /// or that is running with other waves, is replaced.
+    fn unchanged_configuration(&self, jobs: &Jobs) -> Option<JobId> {
+        let wanted = self.configuration.as_ref().filter(|wanted| wanted.settings.is_some())?;
+        let known = jobs.configuration(self.tenant, &wanted.id)?;
+        let is_same =
+            (&known.current, known.priority, &known.more) == (&wanted.settings, wanted.priority, &wanted.more);
+        let is_rolled_out = match jobs.job((self.tenant, known.job)) {
+            Some(job) if job.stage.is_active() => job.plan.waves == self.plan.waves,
+            Some(job) => job.stage == Stage::Ended,
+            None => known.opened >= EVERYBODY,
+        };
+        (is_same && is_rolled_out).then_some(known.job)
     }
 
     fn configure(

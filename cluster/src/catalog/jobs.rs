@@ -12,7 +12,7 @@ use actors::id::{DeviceId, ShardId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::plan::{Plan, SettingsText};
+use super::plan::{Plan, Rate, SettingsText};
 
 /// Jobs of one tenant that have not ended.
 pub const RUNNING_MAX: usize = 64;
@@ -78,6 +78,11 @@ impl Stage {
     pub fn is_over(self) -> bool {
         matches!(self, Self::Ended | Self::Stopped(_))
     }
+
+    /// Whether the job's orders and its download link are valid.
+    pub fn is_active(self) -> bool {
+        matches!(self, Self::Addressing | Self::Running | Self::Paused)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +136,11 @@ pub enum JobChange {
         to: Stage,
         now: Timestamp,
     },
+    /// Adds devices to the current wave. From [`actors::level::Level::JOB_CONTROL`] on.
+    Extend {
+        at: JobKey,
+        opened: u64,
+    },
 }
 
 impl JobChange {
@@ -139,7 +149,7 @@ impl JobChange {
         match self {
             Self::Create { job, .. } => Some(job.created),
             Self::Open { now, .. } | Self::Steer { now, .. } => Some(*now),
-            Self::Addressed { .. } | Self::Proven { .. } => None,
+            Self::Addressed { .. } | Self::Proven { .. } | Self::Extend { .. } => None,
         }
     }
 
@@ -149,6 +159,7 @@ impl JobChange {
             | Self::Addressed { at, .. }
             | Self::Open { at, .. }
             | Self::Proven { at, .. }
+            | Self::Extend { at, .. }
             | Self::Steer { at, .. } => *at,
         }
     }
@@ -211,7 +222,7 @@ impl Jobs {
     }
 
     /// What has to be written; `None`: the change was refused.
-    pub(super) fn apply(&mut self, change: &JobChange) -> Option<Touched> {
+    pub(crate) fn apply(&mut self, change: &JobChange) -> Option<Touched> {
         let mut touched = Touched::default();
         match change {
             JobChange::Create {
@@ -245,12 +256,27 @@ impl Jobs {
     }
 
     /// Whether the job driver decided this change before an operator advanced the job, and would overwrite that.
-    pub(super) fn undoes_advance(&self, change: &JobChange) -> bool {
+    pub(crate) fn undoes_advance(&self, change: &JobChange) -> bool {
         let JobChange::Proven { at, since } = change else {
             return false;
         };
         let advanced = Some(Job::ADVANCED);
         *since != advanced && self.job(*at).is_some_and(|job| job.proven_since == advanced)
+    }
+
+    /// The job whose end has revoked the download link with this signature. A link of no job is not revoked.
+    pub fn link_revoked_by(&self, tenant: TenantId, signature: &str) -> Option<JobId> {
+        let mut revoked_by = None;
+        for (id, job) in self
+            .of(tenant)
+            .filter(|(_, job)| job.plan.firmware_order_contains(signature))
+        {
+            if job.stage.is_active() {
+                return None;
+            }
+            revoked_by = revoked_by.or(Some(id));
+        }
+        revoked_by
     }
 
     pub fn has_room(&self, tenant: TenantId) -> bool {
@@ -341,6 +367,12 @@ impl Job {
                     self.stage = Stage::Running;
                 }
             }
+            JobChange::Extend { opened, .. } => {
+                if *opened <= self.opened {
+                    return false;
+                }
+                self.opened = *opened;
+            }
             JobChange::Proven { since, .. } => self.proven_since = *since,
             JobChange::Steer { to, now, .. } => {
                 let fits = match to {
@@ -378,6 +410,11 @@ impl Job {
             proof: self.plan.proof().ok()?,
             window: self.plan.window().ok()?,
         })
+    }
+
+    /// The rate limit of the wave that opened last.
+    pub fn rate(&self) -> Option<Rate> {
+        self.plan.waves.get(self.waves.len().checked_sub(1)?)?.rate
     }
 
     /// Whether every device that it addresses has its share, given so many shards.

@@ -1,5 +1,7 @@
 //! What a job shall do, to whom, and how fast: as an operator asked for it, checked. Stored: append only.
 
+use std::fmt;
+
 use actors::device::jobs::{Proof, Settings, Window, Work, Zone};
 use actors::device::{JobId, Why};
 use actors::expr::{Expr, Words};
@@ -57,8 +59,56 @@ pub struct Wave {
     pub share: u32,
     /// … but at least so many.
     pub min: u64,
-    /// Shares that begin in a minute, over all shards; `None`: as fast as it goes.
-    pub per_min: Option<u32>,
+    /// `None`: unlimited.
+    pub rate: Option<Rate>,
+}
+
+/// Job executions that start per unit of time, over all shards. Stored as a count per minute or, from
+/// [`actors::level::Level::JOB_CONTROL`] on, as a count per hour with the highest bit set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Rate(u32);
+
+impl Rate {
+    const HOURLY: u32 = 1 << 31;
+    const PER_HOUR_MAX: u32 = 10_000 * 3_600;
+
+    /// `None`: outside 1/h to 10000/s.
+    pub fn from_per_hour(count: u64) -> Option<Self> {
+        let count = u32::try_from(count)
+            .ok()
+            .filter(|count| (1..=Self::PER_HOUR_MAX).contains(count))?;
+        Some(Self(if count.is_multiple_of(60) {
+            count / 60
+        } else {
+            count | Self::HOURLY
+        }))
+    }
+
+    /// Whether it is no whole number per minute.
+    pub fn is_hourly(self) -> bool {
+        self.0 & Self::HOURLY != 0
+    }
+
+    pub fn per_hour(self) -> u32 {
+        match self.is_hourly() {
+            true => self.0 & !Self::HOURLY,
+            false => self.0.saturating_mul(60),
+        }
+    }
+
+    pub fn per_second(self) -> f64 {
+        f64::from(self.per_hour()) / 3_600.0
+    }
+}
+
+impl fmt::Display for Rate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.is_hourly() {
+            true => write!(f, "{}/h", self.per_hour()),
+            false => write!(f, "{}/min", self.0),
+        }
+    }
 }
 
 /// When the next wave opens.
@@ -109,6 +159,11 @@ pub fn condition(text: &str) -> Result<Option<Expr>, String> {
 }
 
 impl Plan {
+    /// Whether this is a firmware job whose order contains `text`, such as a part of its download link.
+    pub fn firmware_order_contains(&self, text: &str) -> bool {
+        matches!(&self.work, Work::Firmware { settings, .. } if settings.contains(text))
+    }
+
     /// # Errors
     /// As [`condition`].
     pub fn proof(&self) -> Result<Proof, String> {

@@ -8,7 +8,7 @@ use actors::restore::RestoreState;
 use actors::time::Timestamp;
 use actors::wire::codec;
 
-use super::jobs::{Stage, Touched};
+use super::jobs::Touched;
 use super::{
     job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, Definitions, Job, LEVEL_ROW,
 };
@@ -47,7 +47,7 @@ impl Definitions {
 impl Job {
     /// Whether the pause after a restore holds the job. An operator can still stop it.
     pub fn is_held_by(&self, restore: RestoreState) -> bool {
-        restore.is_paused() && matches!(self.stage, Stage::Addressing | Stage::Running | Stage::Paused)
+        restore.is_paused() && self.stage.is_active()
     }
 
     /// Moves deadline and soak time by as long as the job could not run.

@@ -1,5 +1,5 @@
-//! Lets shares begin in the shards that this node leads: tells devices of new jobs, in their order and at the job's
-//! rate, and wakes those whose time has come. The devices decide; told twice, they change nothing.
+//! Dispatches job executions in the shards that this node leads: assigns new jobs to devices, starts executions in
+//! queue order and within the job's rate, and fires their timers. Dispatch is idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use actors::device::jobs::{place_of, Returned, Work};
-use actors::device::{Answer, Command, JobId, Refusal, ShareAsk};
+use actors::device::{Answer, Command, JobId, Refusal, ShareAsk, Why};
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
 use actors::shell::supervisor::TaskError;
 use actors::time::Timestamp;
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use super::Live;
 use crate::api::{DeviceQuery, MethodError};
 use crate::catalog::jobs::{JobKey, Stage};
-use crate::catalog::plan::{condition, Target};
+use crate::catalog::plan::{condition, Rate, Target};
 use crate::catalog::{job_rows, CatalogCommand, Job, JobChange, Jobs};
 use crate::freshness::CatalogVersion;
 use crate::requests::barrier;
@@ -39,6 +40,10 @@ const SHARDS_AT_ONCE: usize = 8;
 const DEVICES_MAX: usize = 2_000;
 /// … and at once.
 const DEVICES_AT_ONCE: usize = 64;
+/// How often in one round a permit that started no execution is offered to the next device.
+const OFFERS_MAX: usize = 4;
+/// Queued devices that are checked in one round for whether they need a permit at all.
+const SCREENED_MAX: usize = 256;
 /// How long the catalog may take to write that a shard's devices know.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// How long a device may take to write what came of a method; nothing else knows it.
@@ -96,6 +101,7 @@ impl Foreman {
             let busy = self.round(&jobs).await;
             tokio::select! {
                 changed = watched.changed() => changed?,
+                () = self.cluster.running.service.driver_contacts.granted() => {}
                 // Nothing begins or ends without a job.
                 () = tokio::time::sleep(if jobs.live().next().is_some() { TICK } else { CLEARING }), if !busy => {}
                 () = std::future::ready(()), if busy => {}
@@ -148,31 +154,75 @@ impl Foreman {
             busy |= self.address(&handle, *at, job).await?;
         }
         let now = self.cluster.clock().now();
-        // Without the driver no threshold is evaluated, so only jobs that are stopping go on.
-        let has_driver = self.cluster.running.service.driver_contacts.is_recent(shard);
-        let wanted: Vec<_> = live
-            .iter()
-            .filter(|(_, job)| has_driver || matches!(job.stage, Stage::Stopping(_)))
-            .map(|(at, job)| (*at, job.clone(), self.room(shard, *at, job)))
-            .collect();
-        if wanted.is_empty() {
-            return Ok(busy);
-        }
-        let group = handle.group.clone();
+        let (group, jobs) = (handle.group.clone(), live.clone());
         let disabled = self.cluster.policy().get().standing.disabled.clone();
-        let found = self
-            .cluster
-            .running
-            .service
-            .scan(move || look(&group.shared, &wanted, &disabled, now))
-            .await?;
-        let more = found.more;
-        let told = found.devices.into_iter().map(|key| self.wake(&handle, key, live));
-        stream::iter(told)
-            .buffer_unordered(DEVICES_AT_ONCE)
-            .collect::<Vec<()>>()
-            .await;
-        Ok(busy || more)
+        let service = &self.cluster.running.service;
+        let found = service.scan(move || look(&group.shared, &jobs, &disabled, now)).await?;
+        wake(&handle, found.devices.into_iter().collect()).await;
+        // Without the driver no threshold is evaluated, so no execution starts.
+        let is_open = |job: &Job| job.opened > 0 && job.stage == Stage::Running;
+        for (at, job) in live {
+            if is_open(job) && service.driver_contacts.is_recent(shard) {
+                busy |= self.start_queued(&handle, *at, job).await?;
+            }
+        }
+        Ok(busy || found.more)
+    }
+
+    /// Starts as many queued executions of the job as its rate allows. Returns whether there is more to do at once.
+    async fn start_queued(&self, handle: &ShardHandle, at: JobKey, job: &Job) -> Result<bool, CallError> {
+        let (shard, service) = (handle.group.shard, &self.cluster.running.service);
+        let waiting = || handle.group.shared.tally(at.0, at.1).0.get(&Why::Turn).copied();
+        let waiting_before = waiting();
+        if waiting_before.is_none() {
+            return Ok(false);
+        }
+        let mut permits = match job.rate() {
+            None => DEVICES_MAX,
+            Some(rate) if self.cluster.running.router.level.get() < Level::JOB_CONTROL => self.room(shard, at, rate),
+            Some(_) => service.driver_contacts.take_permits(shard, at) as usize,
+        };
+        if permits == 0 {
+            return Ok(false);
+        }
+        let (shared, opened, limit) = (handle.group.shared.clone(), job.opened, permits + SCREENED_MAX);
+        let read = move || {
+            let (space, view) = shared.pinned()?;
+            shares::turns(&*view, space, (at.0, at.1, opened), limit)
+        };
+        let queue: Vec<(u32, DeviceKey)> = service.scan(read).await?;
+        let is_long = queue.len() == limit;
+        let mut queue = queue.into_iter().map(|(_, key)| key);
+        for _ in 0..OFFERS_MAX {
+            let keys: Vec<DeviceKey> = queue.by_ref().take(permits).collect();
+            let starts = stream::iter(keys).map(|key| self.start(handle, key, at.1, job));
+            let used: Vec<bool> = starts.buffer_unordered(DEVICES_AT_ONCE).collect().await;
+            permits -= used.into_iter().filter(|is_used| *is_used).count();
+        }
+        if permits > 0 {
+            service
+                .driver_contacts
+                .refund(shard, at, u32::try_from(permits).unwrap_or(0));
+            // Devices that are blocked or have the change already leave the queue without a permit.
+            wake(handle, queue.collect()).await;
+        }
+        Ok(is_long && (permits > 0 || job.rate().is_none()) && waiting() != waiting_before)
+    }
+
+    /// Returns whether the execution may have started, which uses a permit.
+    async fn start(&self, handle: &ShardHandle, key: DeviceKey, id: JobId, job: &Job) -> bool {
+        let level = self.cluster.running.router.level.get();
+        match ask_device(handle, key.clone(), ShareAsk::Start { job: id, level }).await {
+            Ok(reply) if matches!(&reply.answer, Answer::Started(jobs) if jobs.contains(&id)) => {
+                self.call_method(handle.group.shard, key, id, &job.plan.work);
+                true
+            }
+            Ok(_) | Err(CallError::Refused(_)) => false,
+            Err(error) => {
+                tracing::debug!(device = %key, %error, "failed to start a job execution; it is retried");
+                true
+            }
+        }
     }
 
     /// Tells the next devices of a new job; `true` while there are more.
@@ -195,13 +245,13 @@ impl Foreman {
                 },
                 _ => ShareAsk::Take { job: at.1, place },
             };
-            (key.clone(), ask_device(handle, key, ask).await)
+            ask_device(handle, key, ask).await
         });
         let mut asks = stream::iter(asks).buffer_unordered(DEVICES_AT_ONCE);
         let mut unknown = 0;
-        while let Some((key, told)) = asks.next().await {
+        while let Some(told) = asks.next().await {
             match told {
-                Ok(reply) => self.call_methods(&key, &reply.answer, &[(at, Arc::new(job.clone()))]),
+                Ok(_) => {}
                 Err(CallError::Refused(Refusal::NotRegistered)) => unknown += 1,
                 // It has to be restored first, and is told of what goes on then.
                 Err(CallError::Refused(_)) => {}
@@ -281,13 +331,9 @@ impl Foreman {
         }
     }
 
-    /// Shares of the job that may begin in the shard now.
-    fn room(&self, shard: ShardId, at: JobKey, job: &Job) -> usize {
-        let wave = job.waves.len().checked_sub(1).and_then(|wave| job.plan.waves.get(wave));
-        let Some(per_min) = wave.and_then(|wave| wave.per_min) else {
-            return DEVICES_MAX;
-        };
-        let per_sec = f64::from(per_min) / 60.0 / f64::from(self.cluster.shard_count().max(1));
+    /// The shard's permits below [`Level::JOB_CONTROL`], where the driver grants none: an equal part of the rate.
+    fn room(&self, shard: ShardId, at: JobKey, rate: Rate) -> usize {
+        let per_sec = rate.per_second() / f64::from(self.cluster.shard_count().max(1));
         let mut paces = self.paces();
         let pace = paces.entry((shard, at)).or_default();
         let now = Instant::now();
@@ -299,33 +345,30 @@ impl Foreman {
         room as usize
     }
 
-    async fn wake(&self, handle: &ShardHandle, key: DeviceKey, live: &Live) {
-        match ask_device(handle, key.clone(), ShareAsk::Tend).await {
-            Ok(reply) => self.call_methods(&key, &reply.answer, live),
-            Err(error) => tracing::debug!(device = %key, %error, "its shares are looked at again later"),
-        }
-    }
-
-    /// Calls what the device has let be called, once: nobody else was told.
-    fn call_methods(&self, key: &DeviceKey, answer: &Answer, live: &[(JobKey, Arc<Job>)]) {
-        let Answer::Calls(calls) = answer else { return };
-        for id in calls {
-            let job = live.iter().find(|(at, _)| *at == (key.tenant, *id));
-            let Some(Work::Method {
-                name,
-                payload,
-                timeout_secs,
-            }) = job.map(|(_, job)| job.plan.work.clone())
-            else {
-                continue;
-            };
-            let (cluster, key, job) = (self.cluster.clone(), key.clone(), *id);
-            tokio::task::spawn_local(async move {
-                let timeout = Duration::from_secs(u64::from(timeout_secs));
-                let answered = cluster.invoke(None, &key, (&name, payload), timeout).await;
-                note_return(&cluster, &key, job, answered.map_or_else(not_returned, returned)).await;
-            });
-        }
+    /// Calls the method of an execution that this node has just started. No other node calls it.
+    fn call_method(&self, shard: ShardId, key: DeviceKey, job: JobId, work: &Work) {
+        let Work::Method {
+            name,
+            payload,
+            timeout_secs,
+        } = work
+        else {
+            return;
+        };
+        let (cluster, name, payload) = (self.cluster.clone(), name.clone(), payload.clone());
+        let timeout = Duration::from_secs(u64::from(*timeout_secs));
+        tokio::task::spawn_local(async move {
+            let answered = cluster.invoke(None, &key, (&name, payload), timeout).await;
+            let result = answered.map_or_else(not_returned, returned);
+            if matches!(result, Returned::NotDelivered(_)) {
+                cluster
+                    .running
+                    .service
+                    .driver_contacts
+                    .refund(shard, (key.tenant, job), 1);
+            }
+            note_return(&cluster, &key, job, result).await;
+        });
     }
 
     fn paces(&self) -> std::sync::MutexGuard<'_, BTreeMap<(ShardId, JobKey), Pace>> {
@@ -360,6 +403,16 @@ fn phase(shard: ShardId) -> DeviceId {
     DeviceId::parse(&format!("shard-{shard}")).expect("a lawful id")
 }
 
+/// Makes devices evaluate their executions, without starting any.
+async fn wake(handle: &ShardHandle, devices: Vec<DeviceKey>) {
+    let wakes = stream::iter(devices).for_each_concurrent(DEVICES_AT_ONCE, |key| async move {
+        if let Err(error) = ask_device(handle, key.clone(), ShareAsk::Tend).await {
+            tracing::debug!(device = %key, %error, "failed to evaluate job executions; it is retried");
+        }
+    });
+    wakes.await;
+}
+
 async fn ask_device(handle: &ShardHandle, key: DeviceKey, ask: ShareAsk) -> CallResult {
     let (tx, rx) = oneshot::channel();
     handle.send(ShardMsg::Call {
@@ -373,10 +426,10 @@ async fn ask_device(handle: &ShardHandle, key: DeviceKey, ask: ShareAsk) -> Call
     rx.await.unwrap_or(Err(CallError::Unknown))
 }
 
-/// Devices of a shard with a share that may begin, whose time has come, or that has to end.
+/// Devices of a shard with an execution whose timer has expired, or whose job is being stopped.
 fn look(
     shared: &crate::raft::machine::GroupShared,
-    jobs: &[(JobKey, Arc<Job>, usize)],
+    jobs: &[(JobKey, Arc<Job>)],
     disabled: &BTreeSet<TenantId>,
     now: Timestamp,
 ) -> io::Result<Found> {
@@ -390,7 +443,7 @@ fn look(
             .extend(device.filter(|device| !disabled.contains(&device.tenant)));
         found.devices.len() < DEVICES_MAX
     })?;
-    for ((tenant, id), job, room) in jobs {
+    for ((tenant, id), job) in jobs {
         let stops = matches!(job.stage, Stage::Stopping(_));
         if stops && shared.tally(*tenant, *id).open() > 0 {
             let mut open = 0;
@@ -402,10 +455,6 @@ fn look(
                 open < DEVICES_MAX
             })?;
             found.more |= open == DEVICES_MAX;
-        } else if job.opened > 0 && job.stage != Stage::Paused {
-            let turns = shares::turns(&*view, space, (*tenant, *id, job.opened), *room)?;
-            found.more |= turns.len() == DEVICES_MAX;
-            found.devices.extend(turns.into_iter().map(|(_, key)| key));
         }
     }
     Ok(found)

@@ -5,6 +5,7 @@
 mod driver;
 mod foreman;
 pub mod progress;
+mod rate_limiter;
 
 use std::future::Future;
 use std::sync::Arc;

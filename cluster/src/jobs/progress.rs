@@ -2,6 +2,7 @@
 
 use actors::device::jobs::{ShareState, EVERYBODY};
 use actors::device::Why;
+use actors::level::Level;
 use actors::time::Timestamp;
 
 use crate::catalog::jobs::{Stage, Tally};
@@ -13,14 +14,45 @@ pub enum Step {
     Nothing,
     /// Opens the next wave, so that this many of all devices may have begun.
     Open(u64),
+    /// The same within the current wave, which has too few attempts.
+    Extend(u64),
     Proven(Option<Timestamp>),
     Turn(Stage),
 }
 
+/// Results that say nothing about the change, because the device never tried it.
+const SKIPPED: [Why; 6] = [
+    Why::Already,
+    Why::Disabled,
+    Why::Invalid,
+    Why::Managed,
+    Why::Crowded,
+    Why::Deleted,
+];
+
+fn count(tally: &Tally, whys: &[Why]) -> u64 {
+    whys.iter().filter_map(|why| tally.counts.0.get(why)).sum()
+}
+
 /// Devices that may have begun, whatever has become of them since.
 fn opened(tally: &Tally) -> u64 {
-    let waiting = tally.counts.0.get(&Why::Turn).copied().unwrap_or_default();
-    tally.counts.all() - waiting + tally.queued
+    tally.counts.all() - count(tally, &[Why::Turn]) + tally.queued
+}
+
+/// Devices of the open waves that have tried the change, or still have to.
+fn candidates(tally: &Tally) -> u64 {
+    opened(tally).saturating_sub(count(tally, &SKIPPED))
+}
+
+/// How many devices the current wave has to reach, if skipped devices leave it below its minimum.
+fn extension(job: &Job, tally: &Tally) -> Option<u64> {
+    let wave = job.plan.waves.get(job.waves.len().checked_sub(1)?)?;
+    let (opened, candidates) = (opened(tally), candidates(tally));
+    let missing = wave.min.max(1).saturating_sub(candidates);
+    // The wave grows by a third at most: quickly through an updated fleet, and not far beyond its minimum.
+    let estimate = (missing.saturating_mul(opened) / (candidates + 1)).min(opened / 3);
+    let is_short = missing > 0 && tally.queued == 0 && opened < tally.counts.all();
+    is_short.then(|| opened.saturating_add(missing.max(estimate)))
 }
 
 fn part(of: u64, millionths: u32) -> u64 {
@@ -42,24 +74,20 @@ fn is_last(job: &Job) -> bool {
 
 /// Enough of those that have begun are done.
 fn is_proven(job: &Job, tally: &Tally) -> bool {
-    tally.queued == 0 && tally.counts.of(ShareState::Done) >= part(opened(tally), job.plan.next.done)
+    tally.queued == 0 && count(tally, &[Why::Proved]) >= part(candidates(tally), job.plan.next.done)
 }
 
 /// Whether more of the counted devices have failed than the job allows. The counts may be those of some shards only.
 pub fn exceeds_threshold(job: &Job, tally: &Tally) -> bool {
     let Some(stop) = &job.plan.stop else { return false };
     let bad = tally.counts.of(ShareState::Failed);
-    let begun = [
-        ShareState::Sent,
-        ShareState::Working,
-        ShareState::Done,
-        ShareState::Failed,
-    ];
-    let begun: u64 = begun.into_iter().map(|state| tally.counts.of(state)).sum();
+    // An order that waits for an offline device is no attempt yet.
+    let attempts = [Why::Unseen, Why::Seen, Why::Called, Why::Step, Why::Soak, Why::Proved];
+    let begun = bad + count(tally, &attempts);
     bad >= stop.at_least.max(1) && u128::from(bad) * u128::from(WHOLE) > u128::from(begun) * u128::from(stop.bad)
 }
 
-pub fn next(job: &Job, tally: &Tally, (shards, now): (u16, Timestamp)) -> Step {
+pub fn next(job: &Job, tally: &Tally, (shards, now): (u16, Timestamp), level: Level) -> Step {
     let counts = &tally.counts;
     if let Stage::Stopping(why) = job.stage {
         let is_over = job.is_addressed(shards) && counts.open() == 0;
@@ -86,6 +114,9 @@ pub fn next(job: &Job, tally: &Tally, (shards, now): (u16, Timestamp)) -> Step {
     if job.waves.is_empty() || job.proven_since == Some(Job::ADVANCED) {
         return Step::Open(reach(job, job.waves.len(), all));
     }
+    if let Some(reach) = extension(job, tally).filter(|_| level >= Level::JOB_CONTROL) {
+        return Step::Extend(reach);
+    }
     match (job.proven_since, is_proven(job, tally)) {
         (None, true) if job.plan.next.soak_secs > 0 => Step::Proven(Some(now)),
         (None, true) => Step::Open(reach(job, job.waves.len(), all)),
@@ -98,9 +129,14 @@ pub fn next(job: &Job, tally: &Tally, (shards, now): (u16, Timestamp)) -> Step {
 }
 
 /// The job's state in a word, and what it waits for.
-pub fn told(job: &Job, tally: &Tally) -> (&'static str, String) {
+pub fn told(job: &Job, tally: &Tally, now: Timestamp) -> (&'static str, String) {
     let counts = &tally.counts;
     let stage = job.stage.told();
+    let is_scheduled = |start: &Timestamp| now < *start && matches!(job.stage, Stage::Addressing | Stage::Running);
+    if let Some(start) = job.plan.start.filter(is_scheduled) {
+        return (stage, format!("it starts at {start}"));
+    }
+    let waits = waits(job, tally);
     match job.stage {
         Stage::Stopping(Why::ByThreshold) | Stage::Stopped(Why::ByThreshold) => {
             let bad = counts.of(ShareState::Failed);
@@ -113,21 +149,54 @@ pub fn told(job: &Job, tally: &Tally) -> (&'static str, String) {
         Stage::Addressing => (stage, "its devices are being told of it".to_owned()),
         Stage::Paused => (stage, "a person has paused it; resume lets it go on".to_owned()),
         Stage::Ended => (stage, String::new()),
-        Stage::Running if is_last(job) => (stage, format!("{} devices have not ended", counts.open())),
+        Stage::Running if is_last(job) => (stage, format!("{} devices have not ended{waits}", counts.open())),
         Stage::Running => {
             let (wave, waves) = (job.waves.len(), job.plan.waves.len());
-            let (done, begun) = (counts.of(ShareState::Done), opened(tally));
+            if extension(job, tally).is_some() && candidates(tally) == 0 {
+                return (
+                    stage,
+                    format!("wave {wave} of {waves}: no device has needed the change so far"),
+                );
+            }
+            let (done, begun) = (count(tally, &[Why::Proved]), candidates(tally));
             let wanted = part(begun, job.plan.next.done);
             let under_way = tally.queued + counts.of(ShareState::Sent) + counts.of(ShareState::Working);
+            let blocked = count(tally, &[Why::Window, Why::Busy, Why::Unreached]);
             let progress = format!("wave {wave} of {waves}: {done} of {begun} done, {wanted} open the next");
-            match (is_proven(job, tally), under_way) {
-                (true, _) => (stage, format!("{progress} after {} s", job.plan.next.soak_secs)),
-                (false, 0) => ("held", format!("{progress}, and nobody is at work; advance or stop it")),
-                (false, _) => (stage, progress),
+            if is_proven(job, tally) {
+                (stage, format!("{progress} after {} s", job.plan.next.soak_secs))
+            } else if done + under_way + blocked < wanted {
+                let state = if under_way == 0 { "held" } else { stage };
+                (
+                    state,
+                    format!("{progress}, but too many have failed or refused; advance or stop the job"),
+                )
+            } else {
+                (
+                    if under_way == 0 { "held" } else { stage },
+                    format!("{progress}{waits}"),
+                )
             }
         }
     }
 }
 
+/// What the devices of the open waves wait for, each reason after a semicolon.
+fn waits(job: &Job, tally: &Tally) -> String {
+    let limited = job
+        .rate()
+        .map(|rate| (tally.queued, format!("queued by the rate limit of {rate}")));
+    let reasons = [
+        (count(tally, &[Why::Window]), "outside the maintenance window"),
+        (count(tally, &[Why::Unreached, Why::Offline]), "offline"),
+        (count(tally, &[Why::Busy]), "busy"),
+        (count(tally, &[Why::Soak]), "in the soak"),
+    ];
+    let reasons = reasons.into_iter().map(|(count, reason)| (count, reason.to_owned()));
+    let reasons = reasons.chain(limited).filter(|(count, _)| *count > 0);
+    let reasons: Vec<String> = reasons.map(|(count, reason)| format!("; {count} {reason}")).collect();
+    reasons.concat()
+}
+
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

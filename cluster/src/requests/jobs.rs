@@ -6,6 +6,7 @@ use actors::level::Level;
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
+use super::driver_contacts::Permits;
 use super::service::barrier;
 use super::{Request, Service};
 use crate::api::{SharePage, ShareQuery, ShareTold};
@@ -36,7 +37,7 @@ impl Request for TallyJobs {
         let counted = service.scan(move || tallies(&handle.group.shared, &jobs)).await?;
         // Below that level the driver's requests look like any other.
         if service.router.level.get() < Level::JOB_DRIVER_CONTACT {
-            service.driver_contacts.record(shard);
+            service.driver_contacts.record(shard, Permits::new());
         }
         Ok(counted)
     }
@@ -44,16 +45,27 @@ impl Request for TallyJobs {
 
 /// The same for the job driver, whose requests keep the shard's jobs going. From [`Level::JOB_DRIVER_CONTACT`] on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TallyForDriver(pub TallyJobs);
+pub struct TallyForDriver {
+    pub request: TallyJobs,
+    /// Valid until the driver's next request.
+    pub permits: Permits,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DriverReport {
+    pub tallies: Vec<Tally>,
+    /// The permits of the previous request that started no execution.
+    pub unused: Permits,
+}
 
 impl Request for TallyForDriver {
-    type Answer = Vec<Tally>;
+    type Answer = DriverReport;
 
-    async fn answer(self, service: &Service) -> Result<Vec<Tally>, CallError> {
-        let shard = self.0.shard;
-        let counted = self.0.answer(service).await?;
-        service.driver_contacts.record(shard);
-        Ok(counted)
+    async fn answer(self, service: &Service) -> Result<DriverReport, CallError> {
+        let shard = self.request.shard;
+        let tallies = self.request.answer(service).await?;
+        let unused = service.driver_contacts.record(shard, self.permits);
+        Ok(DriverReport { tallies, unused })
     }
 }
 

@@ -24,7 +24,7 @@ use super::devices::{
 use super::feed::{GroupsTold, ListGroups, MoveGroup, ReadFeed};
 use super::groups::SumGroups;
 use super::images::{HeldImages, ImagePiece, ReadImage};
-use super::jobs::{ListShares, LowestPlaces, Places, TallyForDriver, TallyJobs};
+use super::jobs::{DriverReport, ListShares, LowestPlaces, Places, TallyForDriver, TallyJobs};
 use super::node::{Flush, LookBack, NodeReport, ReachableLeaders, Report, Scrub, TellDoors, Used};
 use super::replicas::{Acked, AckedBy, DigestAt, MarkDigest, Memberships, SendState, TakeStep};
 use super::unevaluated::CountUnevaluated;
@@ -159,6 +159,7 @@ one_of! {
         RuleWatch(RuleWatch),
         Figures(Vec<Figures>),
         Freshness(FreshnessReport),
+        DriverReport(DriverReport),
         DeadLetters(DeadLetterPage),
         DeadLetterCounts(DeadLetterCounts),
         DeliveryErrors(DeliveryErrors),

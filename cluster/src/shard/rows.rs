@@ -82,7 +82,7 @@ pub fn load(from: &(impl Get + ?Sized), space: Space, key: &DeviceKey) -> io::Re
         *queue = messages::load_head(from, space, key)?;
     }
     if let Some(bytes) = from.get(&space.shares(key))? {
-        state.shares = Some(codec::decode(&bytes).map_err(invalid)?);
+        state.shares = Some(super::shares::decode_head(&bytes).map_err(invalid)?);
     }
     if let Some(bytes) = from.get(&space.rejections(key))? {
         state.rejections = Some(codec::decode(&bytes).map_err(invalid)?);

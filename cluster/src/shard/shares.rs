@@ -2,7 +2,7 @@
 
 use std::io;
 
-use actors::device::{DeviceState, Event, JobId, Share};
+use actors::device::{DeviceState, Event, JobId, Share, Shares};
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::wire::codec;
 use actors::wire::receipt::Receipt;
@@ -43,14 +43,31 @@ pub fn before(state: &DeviceState, event: &Event) -> Option<Share> {
 pub fn is_in_head(event: &Event) -> bool {
     matches!(
         event,
-        Event::ShareChanged(_) | Event::SettingsHeld(_) | Event::DeviceDeleted
+        Event::ShareChanged(_) | Event::SettingsHeld(_) | Event::JobUndoChanged(_) | Event::DeviceDeleted
     )
 }
 
 pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut Rows<'_>) {
     if let Some(shares) = &state.shares {
-        rows.put(rows.space.shares(key), codec::encode(shares));
+        let mut bytes = codec::encode(shares);
+        // Undo records exist only from level 2 on, so a node of level 1 never reads this suffix.
+        if !shares.undo.is_empty() {
+            codec::encode_into(&mut bytes, &shares.undo);
+        }
+        rows.put(rows.space.shares(key), bytes);
     }
+}
+
+/// Reads the row that [`write_head`] wrote.
+///
+/// # Errors
+/// The row is corrupt.
+pub fn decode_head(bytes: &[u8]) -> Result<Box<Shares>, codec::CodecError> {
+    let (mut shares, used) = codec::decode_prefix::<Box<Shares>>(bytes)?;
+    if used < bytes.len() {
+        shares.undo = codec::decode(&bytes[used..])?;
+    }
+    Ok(shares)
 }
 
 pub fn write((before, after): (Option<&Share>, &Share), at: Position, key: &DeviceKey, rows: &mut Rows<'_>) {

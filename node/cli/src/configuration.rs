@@ -107,6 +107,7 @@ fn path(id: &str) -> String {
 fn show_change(output: Output, answer: &Value, what: &str) {
     match (output, answer["job"]["id"].as_str()) {
         (Output::Json, _) => output::json(answer),
+        (Output::Table, _) if answer["changed"] == false => output::line(&format!("{what}; nothing changed")),
         (Output::Table, Some(job)) => output::line(&format!(
             "{what}; job {job} tells the devices that match already: holdfast job watch {job}"
         )),

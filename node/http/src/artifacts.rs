@@ -254,7 +254,8 @@ pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse
 
 #[utoipa::path(delete, path = "/api/v1/artifacts/{id}", tag = "artifacts", operation_id = "removeArtifact",
     params(("id" = String, Path, description = "Its SHA-256, with or without `sha256:`")),
-    responses((status = 204, description = "No device gets it any more; its room is free an hour later")))]
+    responses((status = 204, description = "No device gets it any more; its room is free an hour later"),
+        (status = 409, description = "A running job installs it")))]
 pub async fn remove(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
     let change = ImageChange::Remove {
         tenant: context.tenant,
@@ -342,7 +343,7 @@ pub struct LinkParams {
         (status = 416, description = "The image has no such bytes")))]
 pub async fn download(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, Problem> {
     let (app, images) = door(&request)?;
-    let (tenant, id, size) = linked(&images, &request, &id)?;
+    let (guard, id, size) = linked(&images, &request, &id)?;
     if has_it(&request, id) {
         return Ok(about(HttpResponse::NotModified(), id).finish());
     }
@@ -355,12 +356,15 @@ pub async fn download(request: HttpRequest, id: web::Path<String>) -> Result<Htt
             (response, (from, last + 1))
         }
     };
-    let download = images.begin((tenant, id, size), "http").map_err(not_given)?;
-    let state = (app, download, from);
-    let pieces = futures::stream::try_unfold(state, move |(app, download, at)| async move {
+    let download = images.begin((guard.tenant, id, size), "http").map_err(not_given)?;
+    let state = (app, download, guard, from);
+    let pieces = futures::stream::try_unfold(state, move |(app, download, mut guard, at)| async move {
+        if at < to {
+            guard.check(&app).map_err(io::Error::other)?;
+        }
         let piece = next_piece(&app, &download, at..to).await?;
         let next = at + piece.len() as u64;
-        Ok::<_, io::Error>((!piece.is_empty()).then_some((piece, (app, download, next))))
+        Ok::<_, io::Error>((!piece.is_empty()).then_some((piece, (app, download, guard, next))))
     });
     let mut response = about(response, id).body(SizedStream::new(to - from, Box::pin(pieces)));
     response.extensions_mut().insert(Streamed);
@@ -401,8 +405,27 @@ fn door(request: &HttpRequest) -> Result<(web::Data<App>, Arc<Handout>), Problem
     Ok((app.clone(), handout(app)?.clone()))
 }
 
-/// The tenant and the image that a link is valid for, and the image's size in bytes.
-fn linked(images: &Handout, request: &HttpRequest, id: &str) -> Result<(TenantId, ImageId, u64), Problem> {
+/// Revokes the link of a job that was stopped or has ended, also during a download.
+struct LinkGuard {
+    tenant: TenantId,
+    signature: String,
+    /// The version of the catalog's jobs at the last check.
+    checked: Option<u64>,
+}
+
+impl LinkGuard {
+    fn check(&mut self, app: &App) -> Result<(), NotGiven> {
+        let jobs = app.backend.jobs();
+        if self.checked.replace(jobs.version) == Some(jobs.version) {
+            return Ok(());
+        }
+        let revoked_by = jobs.link_revoked_by(self.tenant, &self.signature);
+        revoked_by.map_or(Ok(()), |job| Err(NotGiven::Revoked(job)))
+    }
+}
+
+/// The image that a link is valid for, and its size in bytes.
+fn linked(images: &Handout, request: &HttpRequest, id: &str) -> Result<(LinkGuard, ImageId, u64), Problem> {
     let id = ImageId::parse(id).ok_or_else(|| not_given(NotGiven::Missing))?;
     let LinkParams { until, sig } = params(request)?;
     let link = Link {
@@ -416,7 +439,13 @@ fn linked(images: &Handout, request: &HttpRequest, id: &str) -> Result<(TenantId
         NotGiven::Missing | NotGiven::Changed if !app.backend.caught_up() => super::stale_catalog::not_current(),
         refusal => not_given(refusal),
     })?;
-    Ok((tenant, id, size))
+    let mut guard = LinkGuard {
+        tenant,
+        signature: link.signature,
+        checked: None,
+    };
+    guard.check(app).map_err(not_given)?;
+    Ok((guard, id, size))
 }
 
 fn etag(id: ImageId) -> String {
@@ -468,7 +497,7 @@ fn no_such_bytes(size: u64) -> HttpResponse {
 
 fn not_given(why: NotGiven) -> Problem {
     let kind = match &why {
-        NotGiven::Changed | NotGiven::Ended(_) => Kind::LinkRefused,
+        NotGiven::Changed | NotGiven::Ended(_) | NotGiven::Revoked(_) => Kind::LinkRefused,
         NotGiven::Missing => Kind::ArtifactNotFound,
         NotGiven::Absent | NotGiven::Unavailable => Kind::NotReady,
         NotGiven::Busy => Kind::Overloaded,

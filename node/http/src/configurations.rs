@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use actix_web::{web, HttpResponse};
 use actors::device::jobs::{Held, Work};
 use actors::device::{Answer, Command, DeviceView, Section, SectionView};
-use cluster::admin::{CreateJob, PutConfiguration};
+use cluster::admin::{CreateJob, JobCreated, PutConfiguration};
 use cluster::catalog::jobs::ConfigurationRecord;
 use cluster::catalog::plan::{condition, Next, Plan, SettingsText, Target};
 use node_base::jobs::{condition as read_condition, waves, WaveGiven};
@@ -16,7 +16,8 @@ use utoipa::ToSchema;
 
 use super::body::{Body, JSON};
 use super::context::{odd_answer, Context};
-use super::jobs::{make, JobView};
+use super::jobs::{told, JobView};
+use super::membership::admin;
 use super::problem::{Ask, Kind, Problem};
 use super::twin::read_twin;
 
@@ -64,7 +65,10 @@ pub struct ConfigurationList {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ConfigurationPut {
     pub configuration: Option<ConfigurationView>,
-    pub job: JobView,
+    /// The job of the last change; null if that job is no longer kept.
+    pub job: Option<JobView>,
+    /// `false`: the same configuration was stored already, and no job was created.
+    pub changed: bool,
 }
 
 /// Which setting of a device comes from where.
@@ -135,7 +139,7 @@ pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse
 
 #[utoipa::path(put, path = "/api/v1/configurations/{id}", tag = "configurations", operation_id = "putConfiguration",
     params(("id" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = ConfigurationGiven,
-    responses((status = 200, description = "It stands; the job brings it to devices that match already", body = ConfigurationPut),
+    responses((status = 200, description = "It is stored, and the job applies it to matching devices. An identical configuration changes nothing", body = ConfigurationPut),
         (status = 409, description = "Its last change is still on its way, or there are 100 of them")))]
 pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
     let given: ConfigurationGiven = body.object(&[JSON])?;
@@ -158,16 +162,7 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
         }),
         more: String::new(),
     };
-    let id = wanted.id.clone();
-    let job = bring(&context, wanted, given.waves).await?;
-    Ok(answer(&context, &id, job))
-}
-
-fn answer(context: &Context, id: &str, job: JobView) -> HttpResponse {
-    let jobs = context.app.backend.jobs();
-    let record = jobs.configuration(context.tenant, id);
-    let configuration = record.and_then(|record| ConfigurationView::new(id, record));
-    HttpResponse::Ok().json(ConfigurationPut { configuration, job })
+    Ok(HttpResponse::Ok().json(bring(&context, wanted, given.waves).await?))
 }
 
 #[utoipa::path(delete, path = "/api/v1/configurations/{id}", tag = "configurations", operation_id = "deleteConfiguration",
@@ -186,9 +181,7 @@ pub async fn delete(context: Context, id: web::Path<String>) -> Result<HttpRespo
         settings: None,
         more: String::new(),
     };
-    let id = wanted.id.clone();
-    let job = bring(&context, wanted, None).await?;
-    Ok(answer(&context, &id, job))
+    Ok(HttpResponse::Ok().json(bring(&context, wanted, None).await?))
 }
 
 /// Writes the change, and the job that brings it to whom it concerns.
@@ -196,7 +189,7 @@ pub(super) async fn bring(
     context: &Context,
     wanted: PutConfiguration,
     given: Option<Vec<WaveGiven>>,
-) -> Result<JobView, Problem> {
+) -> Result<ConfigurationPut, Problem> {
     let (id, settings) = (wanted.id.as_str(), &wanted.settings);
     let lawful = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     if !(1..=ID_CHARS_MAX).contains(&id.len()) || !id.chars().all(lawful) {
@@ -227,6 +220,7 @@ pub(super) async fn bring(
         Some(_) => format!("configuration {id}"),
         None => format!("without configuration {id}"),
     };
+    let id = id.to_owned();
     let job = CreateJob {
         tenant: context.tenant,
         name,
@@ -249,7 +243,19 @@ pub(super) async fn bring(
         devices: Vec::new(),
         configuration: Some(wanted),
     };
-    make(context, job).await
+    let JobCreated(job) = admin(context, Box::new(job)).await?;
+    let changed = job > jobs.last;
+    let job = match changed || jobs.job((context.tenant, job)).is_some() {
+        true => Some(told(context, job).await?),
+        false => None,
+    };
+    let jobs = context.app.backend.jobs();
+    let record = jobs.configuration(context.tenant, &id);
+    Ok(ConfigurationPut {
+        configuration: record.and_then(|record| ConfigurationView::new(&id, record)),
+        job,
+        changed,
+    })
 }
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/configurations", tag = "configurations", operation_id = "explainConfigurations",

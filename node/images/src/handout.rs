@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use actors::device::JobId;
 use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
 use bytes::Bytes;
@@ -50,6 +51,8 @@ pub enum NotGiven {
     Changed,
     #[error("the link ended at {0}; the job that gave it is over")]
     Ended(String),
+    #[error("the link is revoked, because job {0} was stopped or has ended")]
+    Revoked(JobId),
     #[error("there is no such image")]
     Missing,
     #[error("this node is still fetching the image; ask again in a moment")]
@@ -77,7 +80,7 @@ impl NotGiven {
     /// As HTTP has it.
     pub fn status(&self) -> u16 {
         match self {
-            Self::Changed | Self::Ended(_) => 403,
+            Self::Changed | Self::Ended(_) | Self::Revoked(_) => 403,
             Self::Missing => 404,
             Self::Absent | Self::Unavailable => 503,
             Self::Busy => 429,

@@ -32,6 +32,17 @@ const PAGE_ROWS: usize = 1_000;
 const READERS: usize = 16;
 const ENDED: [&str; 5] = ["done", "refused", "failed", "missed", "cancelled"];
 
+/// For each job that has ended, by its number: the hashes of the devices on which it is not done.
+#[derive(Default)]
+struct Withdrawals(BTreeMap<usize, BTreeSet<u64>>);
+
+impl Withdrawals {
+    /// Whether the job may have withdrawn its order from the device, which is one more write.
+    fn may_include(&self, job: usize, device: u64) -> bool {
+        self.0.get(&job).is_none_or(|devices| devices.contains(&device))
+    }
+}
+
 #[derive(Deserialize)]
 struct Page {
     items: Vec<Row>,
@@ -117,12 +128,12 @@ impl Seen {
     }
 
     /// Says which changes of its desired properties nobody of this run made. `version`: in the end; `base`: in the
-    /// beginning; `jobs`: those that change them.
+    /// beginning; `jobs`: the writes of jobs.
     fn unexplained(&self, version: u64, base: u64, jobs: u64) -> Option<String> {
         let explained = base + self.writes + jobs;
         (version > explained).then(|| {
             let writes = self.writes;
-            format!("its desired properties went from version {base} to {version}, by {jobs} jobs and {writes} writes")
+            format!("its desired properties went from version {base} to {version}, by {jobs} writes of jobs and {writes} others")
         })
     }
 }
@@ -137,12 +148,12 @@ pub async fn jobs(
     api: &Api,
     notes: &[JobNote],
 ) -> Result<Findings, AuditError> {
-    let mut findings = Findings::default();
+    let (mut findings, mut withdrawn) = (Findings::default(), Withdrawals::default());
     for note in notes {
         counted(note, &mut findings);
-        ended(note, api.of(note.tenant.as_deref()), &mut findings).await?;
+        ended(note, api.of(note.tenant.as_deref()), &mut withdrawn, &mut findings).await?;
     }
-    once(claims, source, api, notes, &mut findings).await?;
+    once(claims, source, api, notes, &withdrawn, &mut findings).await?;
     Ok(findings)
 }
 
@@ -170,7 +181,12 @@ fn counted(note: &JobNote, findings: &mut Findings) {
 }
 
 /// Every device of a job that is over has one state, and a last one.
-async fn ended(note: &JobNote, api: TenantApi<'_>, findings: &mut Findings) -> Result<(), ApiError> {
+async fn ended(
+    note: &JobNote,
+    api: TenantApi<'_>,
+    withdrawn: &mut Withdrawals,
+    findings: &mut Findings,
+) -> Result<(), ApiError> {
     let path = format!("/api/v1/jobs/{}", escape(&note.id));
     let began = Instant::now();
     let job = loop {
@@ -212,6 +228,9 @@ async fn ended(note: &JobNote, api: TenantApi<'_>, findings: &mut Findings) -> R
             break;
         };
         page.items.iter().for_each(|row| rows.add(row, note, findings));
+        let unfinished = page.items.iter().filter(|row| row.state != "done");
+        let devices = withdrawn.0.entry(note.number).or_default();
+        devices.extend(unfinished.map(|row| xxh3_64(row.device.as_bytes())));
         match page.next {
             Some(next) => cursor = format!("&cursor={}", escape(&next)),
             None => break,
@@ -281,6 +300,7 @@ async fn once(
     source: &impl Source,
     api: &Api,
     notes: &[JobNote],
+    withdrawn: &Withdrawals,
     findings: &mut Findings,
 ) -> Result<(), AuditError> {
     let mut seen: BTreeMap<u32, Seen> = BTreeMap::new();
@@ -310,13 +330,19 @@ async fn once(
     let Some(first) = writing.first() else {
         return Ok(());
     };
-    if let Some(why) = others(claims, api, notes, first).await? {
+    let has_window = |note: &&JobNote| {
+        let job = loaded.scenario.job.get(note.number);
+        job.is_some_and(|job| job.order.get("window").is_some())
+    };
+    let windows = writing.iter().any(has_window);
+    let windows = windows.then_some("a maintenance window withdraws and repeats orders");
+    if let Some(why) = others(claims, api, notes, first).await?.or(windows) {
         findings
             .remarks
             .push(format!("whether jobs changed a twin twice is not judged: {why}"));
         return Ok(());
     }
-    let jobs = writing.len() as u64;
+    let writing = &writing;
     let checks = seen.iter().map(|(subject, seen)| async move {
         let id = claims.plan.roster.subject_id(loaded, *subject).0;
         let whom = Whom {
@@ -329,6 +355,9 @@ async fn once(
             .is_some_and(|registration| registration.created_us > 0 && registration.etag <= FRESH_ETAG_MAX);
         let base = if is_new { Some(0) } else { seen.first };
         let twins = source.twins(whom).await?;
+        let device = xxh3_64(id.as_bytes());
+        let writes = |note: &&JobNote| 1 + u64::from(withdrawn.may_include(note.number, device));
+        let jobs: u64 = writing.iter().map(writes).sum();
         let what = base
             .zip(twins)
             .and_then(|(base, twins)| seen.unexplained(twins.desired.version, base, jobs));

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::shares::Scratch;
 use super::DecisionContext;
 use crate::device::document::{parse_object, Json, Object};
-use crate::device::jobs::{at, Held, EVERYBODY};
-use crate::device::{Command, Event, Origin, Refusal, Section, SectionWrite, WriteMode};
+use crate::device::jobs::{at, Halt, Held, JobId, EVERYBODY};
+use crate::device::{Event, Origin, Refusal, Section, SectionWrite, WriteMode};
 
 impl DecisionContext<'_> {
     /// An operator does not change what a configuration holds, unless knowingly.
@@ -31,7 +31,8 @@ impl DecisionContext<'_> {
 
 impl Scratch<'_> {
     /// Makes `desired` say what the configurations do that concern the device now.
-    pub(super) fn settle(&mut self, command: &Command) {
+    /// `overrides`: an operator has just written with `override`. `starting`: the job whose execution starts now.
+    pub(super) fn settle(&mut self, overrides: bool, starting: Option<JobId>) {
         let standing = &self.context.policy.standing;
         let configurations = standing.configurations_of(self.context.key.tenant);
         let former = self.state.shares().held.clone();
@@ -45,7 +46,10 @@ impl Scratch<'_> {
         }
         let mut wanted: BTreeMap<&[String], (&Json, &str)> = BTreeMap::new();
         for configuration in configurations {
-            let settings = configuration.settings_for(self.context.key);
+            let settings = match starting != Some(configuration.job) && self.is_queued_for(configuration.job) {
+                true => configuration.former.as_ref(),
+                false => configuration.settings_for(self.context.key),
+            };
             let concerns = |settings: &&crate::device::Settings| {
                 let condition = settings.condition.as_ref();
                 condition.is_none_or(|condition| self.matches(condition))
@@ -64,18 +68,18 @@ impl Scratch<'_> {
                 self.queue_for(configuration.job);
             }
         }
-        self.hold(command, &former, &wanted);
+        self.hold(overrides, &former, &wanted);
     }
 
-    fn hold(&mut self, command: &Command, former: &[Held], wanted: &BTreeMap<&[String], (&Json, &str)>) {
+    /// Whether the device waits for its start in a rollout. Until then it keeps the former settings.
+    fn is_queued_for(&self, job: JobId) -> bool {
+        let order = self.context.policy.standing.order(self.context.key.tenant, job);
+        let is_live = order.is_some_and(|order| !matches!(order.halt, Some(Halt::Stopped(_))));
+        is_live && self.state.shares().of(job).is_some_and(|share| share.queues())
+    }
+
+    fn hold(&mut self, overrides: bool, former: &[Held], wanted: &BTreeMap<&[String], (&Json, &str)>) {
         let desired = self.document(Section::Desired);
-        let overrides = matches!(
-            command.plain(),
-            Command::UpdateTwin {
-                origin: Origin::Overriding,
-                ..
-            }
-        );
         let (mut held, mut patch) = (Vec::new(), Object::new());
         for (path, (value, configuration)) in wanted {
             let known = former.iter().find(|known| known.path == *path);
@@ -121,12 +125,12 @@ impl Scratch<'_> {
 }
 
 /// Whether one path leads to the other, or through it.
-fn overlap(one: &[String], other: &[String]) -> bool {
+pub(super) fn overlap(one: &[String], other: &[String]) -> bool {
     one.iter().zip(other).all(|(one, other)| one == other)
 }
 
 /// Puts a value into a merge patch.
-fn insert(patch: &mut Object, path: &[String], value: Json) {
+pub(super) fn insert(patch: &mut Object, path: &[String], value: Json) {
     let Some((last, way)) = path.split_last() else {
         return;
     };

@@ -3,17 +3,19 @@
 
 use std::convert::Infallible;
 
+use super::firmware::FirmwareReport;
 use super::DecisionContext;
 use crate::device::document::{parse_object, Json, Object};
 use crate::device::jobs::{
-    agrees, at, place_of, Halt, JobId, Order, Proof, Returned, Share, ShareAsk, Shares, Why, Window, Work, Zone,
-    DETAIL_BYTES_MAX, SHARES_MAX,
+    agrees, at, place_of, Halt, JobId, Order, Proof, Returned, Share, ShareAsk, ShareState, Shares, Why, Window, Work,
+    Zone, DETAIL_BYTES_MAX, SHARES_MAX,
 };
 use crate::device::{
     apply, device_view, Command, DeviceState, Event, Message, Origin, Outcome, Precondition, Refusal, Section,
     SectionWrite, Session, Status, WriteMode,
 };
 use crate::expr::Expr;
+use crate::level::Level;
 use crate::rules::{Settled, RECONNECT_GRACE_MS};
 use crate::time::Timestamp;
 use crate::time_zone::TimeZone;
@@ -22,6 +24,8 @@ use crate::time_zone::TimeZone;
 const BUSY_MS: u64 = 60_000;
 /// How much longer than its time a method is waited for: whoever called it knows more exactly.
 const CALL_GRACE_MS: u64 = 60_000;
+/// Backoff after a method call that was not delivered, for example because the device has not subscribed yet.
+const RETRY_MS: u64 = 1_000;
 
 impl DecisionContext<'_> {
     pub(super) fn answer_share(&self, ask: &ShareAsk) -> Result<Vec<Event>, Refusal> {
@@ -42,7 +46,7 @@ impl DecisionContext<'_> {
                 events.extend(self.registered().is_ok().then(|| self.taken(*job, *place)));
                 events
             }
-            ShareAsk::Tend | ShareAsk::Seen { .. } => Vec::new(),
+            ShareAsk::Tend | ShareAsk::Seen { .. } | ShareAsk::Start { .. } => Vec::new(),
             ShareAsk::Returned { job, returned } => {
                 let share = shares.of(*job).filter(|share| share.why == Why::Called);
                 let judged = share.map(|share| self.returned(share.clone(), returned));
@@ -72,7 +76,8 @@ impl DecisionContext<'_> {
             Returned::Unknown(reason) => (Why::Silent, format!("{reason}; it may have run")),
         };
         if why == Why::Unreached {
-            (share.begun_at, share.due) = (None, Some(self.now.plus_millis(BUSY_MS)));
+            (share.begun_at, share.generation) = (None, 0);
+            share.due = Some(self.now.plus_millis(RETRY_MS));
         }
         (share.why, share.since, share.detail) = (why, self.now, bounded(detail));
         share
@@ -104,8 +109,16 @@ impl DecisionContext<'_> {
         let Some(mut scratch) = Scratch::after(self, &events) else {
             return events;
         };
-        scratch.settle(command);
-        scratch.tend(&Cause::of(command, &events));
+        let overrides = matches!(
+            command.plain(),
+            Command::UpdateTwin {
+                origin: Origin::Overriding,
+                ..
+            }
+        );
+        scratch.protect_operator_writes(command);
+        scratch.settle(overrides, None);
+        scratch.tend(&Cause::of(command, &events, self.state));
         [events, scratch.events].concat()
     }
 }
@@ -129,10 +142,9 @@ fn may_matter(command: &Command) -> bool {
 /// What has just happened, as far as shares look at it.
 #[derive(Default)]
 struct Cause {
-    /// Whoever asks calls the methods that are due.
-    calls: bool,
-    /// The device has said something of its firmware.
-    tells_firmware: bool,
+    /// The job whose execution may start, and the cluster's feature level.
+    start: Option<(JobId, Level)>,
+    firmware: Option<FirmwareReport>,
     /// It has this version of `desired`.
     seen: Option<u64>,
     /// Messages that have left the queue.
@@ -140,21 +152,17 @@ struct Cause {
 }
 
 impl Cause {
-    fn of(command: &Command, events: &[Event]) -> Self {
-        let tells = |write: &SectionWrite| {
-            let says = parse_object(&write.json).is_ok_and(|said| said.contains_key("firmware"));
-            write.section == Section::Reported && says
-        };
+    fn of(command: &Command, events: &[Event], before: &DeviceState) -> Self {
         let ended = events.iter().filter_map(|event| match event {
             Event::MessageEnded { number, outcome, .. } => Some((*number, *outcome)),
             _ => None,
         });
         Self {
-            calls: matches!(
-                command,
-                Command::Share(ShareAsk::Tend | ShareAsk::Take { .. } | ShareAsk::TakeOwed { .. })
-            ),
-            tells_firmware: matches!(command, Command::UpdateTwin { writes, .. } if writes.iter().any(tells)),
+            start: match command {
+                Command::Share(ShareAsk::Start { job, level }) => Some((*job, *level)),
+                _ => None,
+            },
+            firmware: FirmwareReport::of(command, events, before),
             seen: match command {
                 Command::Share(ShareAsk::Seen { version }) => Some(*version),
                 _ => None,
@@ -242,8 +250,19 @@ impl<'a> Scratch<'a> {
         }
     }
 
-    fn session(&self) -> Option<&Session> {
+    pub(super) fn session(&self) -> Option<&Session> {
         self.state.session.as_deref().filter(|session| session.connected)
+    }
+
+    /// Whether the command connected or disconnected the device.
+    pub(super) fn session_changed(&self) -> bool {
+        let before = self
+            .context
+            .state
+            .session
+            .as_deref()
+            .filter(|session| session.connected);
+        before.map(|session| session.generation) != self.session().map(|session| session.generation)
     }
 
     fn tend(&mut self, cause: &Cause) {
@@ -264,7 +283,8 @@ impl<'a> Scratch<'a> {
 
     fn judge(&mut self, order: &Order, mut share: Share, cause: &Cause) {
         let begun = share.begun_at.is_some();
-        if begun && share.generation == 0 {
+        let had_session = begun && share.generation > 0;
+        if begun && !had_session {
             share.generation = self.session().map_or(0, |session| session.generation);
         }
         if begun && share.why == Why::Unseen && cause.seen.is_some_and(|seen| seen >= share.version) {
@@ -274,8 +294,11 @@ impl<'a> Scratch<'a> {
             return;
         }
         if let Some(Halt::Stopped(why)) = order.halt {
-            let detail = if begun { "it had been told before" } else { "" };
-            return self.end(share, why, detail);
+            if matches!(share.why, Why::Offline | Why::Unseen) {
+                self.roll_back(share.job);
+            }
+            let detail = if begun { "the order had been issued" } else { "" };
+            return self.end(order, share, why, detail);
         }
         #[cfg(feature = "planted")]
         let is_endless = crate::planted::is(crate::planted::Planted::EndlessShare);
@@ -283,28 +306,56 @@ impl<'a> Scratch<'a> {
         let is_endless = false;
         let is_suspended = self.context.policy.rules.restore().suspends_deadlines(self.now());
         if self.context.is_over(share.taken_at, order.until) && !is_endless && !is_suspended {
-            return self.end_late(share);
+            return self.end_late(order, share, had_session);
         }
-        match begun {
-            false => self.begin_if_it_may(order, share, cause),
-            true => self.wait_for_it(order, share),
+        if !begun {
+            return self.admit(order, share, cause);
         }
+        let is_blocked = || order.halt == Some(Halt::Paused) || self.closed_window(order).is_some();
+        if self.is_revocable(&order.work, &share, had_session) && is_blocked() {
+            return self.requeue(order, share);
+        }
+        self.wait_for_it(order, share);
     }
 
-    /// The job's time is up.
-    fn end_late(&mut self, share: Share) {
-        let connected = self.session().is_some();
+    /// The job's deadline has passed.
+    fn end_late(&mut self, order: &Order, share: Share, had_session: bool) {
         let (why, detail) = match share.why {
             Why::Turn | Why::Window | Why::Busy => (Why::TooLate, share.detail.clone()),
-            _ if share.generation > 0 => (Why::Silent, "it took the work and did not end it in time".to_owned()),
+            Why::Soak => {
+                let why = if self.session().is_some() {
+                    Why::TooLate
+                } else {
+                    Why::Away
+                };
+                (why, format!("the job ended during the soak; {}", share.detail))
+            }
+            _ if had_session => (Why::Silent, "it took the work and did not end it in time".to_owned()),
             _ if self.state.has_never_connected() => (Why::Never, String::new()),
-            _ if connected => (Why::Silent, "it is connected and says nothing".to_owned()),
+            Why::Unreached if !share.detail.is_empty() => (Why::Away, share.detail.clone()),
             _ => (Why::Away, format!("offline since {}", share.since)),
         };
-        self.end(share, why, &detail);
+        if !had_session {
+            self.roll_back(share.job);
+        }
+        self.end(order, share, why, &detail);
     }
 
-    fn begin_if_it_may(&mut self, order: &Order, share: Share, cause: &Cause) {
+    /// Withdraws an order that the device has not received, and lets the execution wait for another start.
+    fn requeue(&mut self, order: &Order, share: Share) {
+        self.roll_back(share.job);
+        self.withdraw(share.job, &order.work);
+        // At the end of the queue, so that devices that stay offline do not use up the rate in every window.
+        let place = u32::try_from(order.opened.saturating_sub(1)).unwrap_or(u32::MAX);
+        let waiting = Share {
+            taken_at: share.taken_at,
+            ..Share::new(share.job, place, self.now())
+        };
+        self.admit(order, waiting, &Cause::default());
+    }
+
+    /// Records what a waiting execution waits for. One that waits for nothing else queues for [`ShareAsk::Start`].
+    fn admit(&mut self, order: &Order, share: Share, cause: &Cause) {
         let is_held = self.context.policy.standing.is_behind || self.context.policy.rules.restore().is_paused();
         if order.halt.is_some() || is_held || u64::from(share.place) >= order.opened {
             return self.note(share, Why::Turn, order.until, "");
@@ -312,23 +363,38 @@ impl<'a> Scratch<'a> {
         let registration = self.state.registration.as_ref();
         let disabled = registration.is_some_and(|known| known.status == Status::Disabled);
         if disabled && needs_device(&order.work) {
-            return self.end(share, Why::Disabled, "");
+            return self.end(order, share, Why::Disabled, "");
         }
         let later = self.now().plus_millis(BUSY_MS).min(order.until);
         if let Some(reason) = self.busy(order, &share) {
             return self.note(share, Why::Busy, later, reason);
         }
-        if let Some(window) = &order.window {
-            let (zone, remark) = self.zone(window);
-            if let Some(opens) = window.opens_at(zone, self.now()) {
-                let detail = format!("opens {opens} ({zone}{remark})");
-                return self.note(share, Why::Window, opens.min(order.until), &detail);
+        if let Some((opens, detail)) = self.closed_window(order) {
+            return self.note(share, Why::Window, opens.min(order.until), &detail);
+        }
+        if self.is_already(order) {
+            return self.end(order, share, Why::Already, "");
+        }
+        if matches!(order.work, Work::Method { .. }) {
+            if self.session().is_none() {
+                return self.note(share, Why::Unreached, order.until, "");
+            }
+            let is_backoff = |due: Timestamp| self.now() < due && due <= self.now().plus_millis(RETRY_MS);
+            if share.why == Why::Unreached && share.due.is_some_and(is_backoff) {
+                return;
             }
         }
-        self.begin(order, share, cause);
+        match cause.start {
+            Some((job, level)) if job == share.job => self.begin(order, share, level),
+            _ => self.note(share, Why::Turn, order.until, ""),
+        }
     }
 
     fn busy(&self, order: &Order, share: &Share) -> Option<&'static str> {
+        // A standing configuration applies to every matching device.
+        if order.work == Work::Configure {
+            return None;
+        }
         if self.document(Section::Reported).get("busy") == Some(&Json::Scalar("true".into())) {
             return Some("the device reports busy = true");
         }
@@ -341,6 +407,14 @@ impl<'a> Scratch<'a> {
         let shares = self.state.shares();
         (is_firmware(&order.work) && shares.open.iter().any(|other| rival(&other)))
             .then_some("another job installs firmware")
+    }
+
+    /// When the maintenance window opens, and that as text. `None`: it is open, or the job has none.
+    fn closed_window(&self, order: &Order) -> Option<(Timestamp, String)> {
+        let window = order.window.as_ref()?;
+        let (zone, remark) = self.zone(window);
+        let opens = window.opens_at(zone, self.now())?;
+        Some((opens, format!("opens {opens} ({zone}{remark})")))
     }
 
     fn zone(&self, window: &Window) -> (TimeZone, &'static str) {
@@ -357,14 +431,12 @@ impl<'a> Scratch<'a> {
         }
     }
 
-    fn begin(&mut self, order: &Order, mut share: Share, cause: &Cause) {
+    fn begin(&mut self, order: &Order, mut share: Share, level: Level) {
         let later = self.now().plus_millis(BUSY_MS).min(order.until);
         let heard = self.session().map_or(0, |session| session.generation);
+        let before = self.document(Section::Desired);
         let begun = match &order.work {
             Work::Twin { tags, desired } => {
-                if self.is_already(order, (tags.as_deref(), desired.as_deref())) {
-                    return self.end(share, Why::Already, "");
-                }
                 let write = |section, json: &Option<String>| {
                     json.clone().map(|json| SectionWrite {
                         section,
@@ -380,10 +452,7 @@ impl<'a> Scratch<'a> {
                 }
                 self.write(&Origin::Operator, &writes)
             }
-            Work::Firmware { version, settings, .. } => {
-                if self.firmware().0.as_deref() == Some(version) {
-                    return self.end(share, Why::Already, "");
-                }
+            Work::Firmware { settings, .. } => {
                 let write = self.order_firmware(share.job, settings);
                 self.write(&Origin::Operator, &[write])
             }
@@ -400,53 +469,72 @@ impl<'a> Scratch<'a> {
                     .min(self.context.policy.message_ttl_secs_max);
                 self.carry_out(|context| context.enqueue_message(&message, Some(ttl)))
             }
-            Work::Method { .. } if heard == 0 => return self.note(share, Why::Unreached, order.until, ""),
-            // Whoever calls it looks at what is due.
-            Work::Method { .. } if !cause.calls => return self.note(share, Why::Unreached, self.now(), "it is back"),
             Work::Method { timeout_secs, .. } => {
                 let patience = u64::from(*timeout_secs) * 1000 + CALL_GRACE_MS;
                 (share.begun_at, share.generation) = (Some(self.now()), heard);
                 return self.note(share, Why::Called, self.now().plus_millis(patience), "");
             }
             Work::Status(status) => {
-                let known = self.state.registration.as_ref().map(|known| known.status);
-                if known == Some(*status) {
-                    return self.end(share, Why::Already, "");
-                }
                 self.carry_out(|context| context.patch_device(Some(*status), None, &None, Precondition::None))
             }
             Work::Delete => {
-                self.end(share, Why::Proved, "");
+                share.begun_at = Some(self.now());
+                self.end(order, share, Why::Proved, "");
                 let _deleted = self.carry_out(|context| context.delete_device(Precondition::None));
                 return;
             }
-            Work::Configure => self.unsettled.clone().map_or(Ok(()), Err),
+            Work::Configure => {
+                self.unsettled = None;
+                self.settle(false, Some(share.job));
+                self.unsettled.clone().map_or(Ok(()), Err)
+            }
         };
         match begun {
             Ok(()) => {}
             Err(refusal @ Refusal::MessageQueueFull { .. }) => {
                 return self.note(share, Why::Busy, later, &refusal.to_string())
             }
-            Err(refusal @ Refusal::Managed { .. }) => return self.end(share, Why::Managed, &refusal.to_string()),
-            Err(refusal) => return self.end(share, Why::Invalid, &refusal.to_string()),
+            Err(refusal @ Refusal::Managed { .. }) => {
+                return self.end(order, share, Why::Managed, &refusal.to_string())
+            }
+            Err(refusal) => return self.end(order, share, Why::Invalid, &refusal.to_string()),
         }
         (share.begun_at, share.generation) = (Some(self.now()), heard);
         share.version = match &order.work {
             Work::Message { .. } => self.state.messages().queue.last().map_or(0, |queued| queued.number),
             _ => self.state.twin.section(Section::Desired).version,
         };
-        if !self.prove(order, &mut share, &Cause::default()) {
+        let has_ended = self.prove(order, &mut share, &Cause::default());
+        if let Work::Twin {
+            desired: Some(patch), ..
+        } = &order.work
+        {
+            match !has_ended && heard == 0 && level >= Level::JOB_CONTROL {
+                true => self.save_undo(share.job, patch, &before),
+                false => self.protect(patch),
+            }
+        }
+        if !has_ended {
             self.wait_for_it(order, share);
         }
     }
 
-    /// Nothing would change, and the device knows.
-    fn is_already(&self, order: &Order, (tags, desired): (Option<&str>, Option<&str>)) -> bool {
-        let says = |section, patch: Option<&str>| {
-            let patch = patch.and_then(|patch| parse_object(patch).ok());
+    /// Whether the device is already in the state that the job would bring about.
+    fn is_already(&self, order: &Order) -> bool {
+        let says = |section, patch: &Option<String>| {
+            let patch = patch.as_deref().and_then(|patch| parse_object(patch).ok());
             patch.is_none_or(|patch| agrees(&self.document(section), &patch))
         };
-        says(Section::Tags, tags) && says(Section::Desired, desired) && self.is_proved(order, desired)
+        match &order.work {
+            Work::Twin { tags, desired } => {
+                says(Section::Tags, tags)
+                    && says(Section::Desired, desired)
+                    && self.is_proved(order, desired.as_deref())
+            }
+            Work::Firmware { version, .. } => self.firmware_version().as_ref() == Some(version),
+            Work::Status(status) => self.state.registration.as_ref().map(|known| known.status) == Some(*status),
+            Work::Method { .. } | Work::Message { .. } | Work::Delete | Work::Configure => false,
+        }
     }
 
     fn is_proved(&self, order: &Order, desired: Option<&str>) -> bool {
@@ -461,7 +549,7 @@ impl<'a> Scratch<'a> {
         }
     }
 
-    /// Whether the share has ended, or goes on in another way.
+    /// Ends the execution if it has a result, and returns whether it did.
     fn prove(&mut self, order: &Order, share: &mut Share, cause: &Cause) -> bool {
         match &order.work {
             Work::Twin { desired: Some(_), .. } if order.proof == Proof::Seen && share.why != Why::Seen => {
@@ -469,7 +557,7 @@ impl<'a> Scratch<'a> {
             }
             Work::Twin { desired, .. } if !self.is_proved(order, desired.as_deref()) => return false,
             Work::Twin { .. } | Work::Status(_) | Work::Delete | Work::Configure => {
-                self.end(share.clone(), Why::Proved, "");
+                self.end(order, share.clone(), Why::Proved, "");
             }
             Work::Message { .. } => {
                 let number = share.version;
@@ -483,140 +571,71 @@ impl<'a> Scratch<'a> {
                     None => return false,
                 };
                 let detail = outcome.map_or("", |(_, outcome)| outcome.name());
-                self.end(share.clone(), why, detail);
+                self.end(order, share.clone(), why, detail);
             }
             Work::Method { .. } => return false,
             Work::Firmware { version, soak_secs, .. } => {
-                return self.prove_firmware((order, version, *soak_secs), share, cause)
+                let result = self.firmware_result((version.as_str(), *soak_secs), share, cause.firmware.as_ref());
+                let Some((why, detail)) = result else { return false };
+                self.end(order, share.clone(), why, &detail);
             }
         }
         true
     }
 
-    /// Version, state and what else the device says of its firmware.
-    fn firmware(&self) -> (Option<String>, Option<String>, String) {
-        let reported = self.document(Section::Reported);
-        let Some(Json::Object(firmware)) = reported.get("firmware") else {
-            return (None, None, String::new());
-        };
-        let said = |name| firmware.get(name).and_then(text);
-        let progress = firmware.get("progress").map(|progress| format!(" {progress} %"));
-        let more = said("error")
-            .map(|error| format!(": {error}"))
-            .or(progress)
-            .unwrap_or_default();
-        (said("version"), said("state"), more)
-    }
-
-    /// `desired.firmware` becomes what the job says, whatever a former job left there.
-    fn order_firmware(&self, job: JobId, settings: &str) -> SectionWrite {
-        let mut firmware = parse_object(settings).unwrap_or_default();
-        firmware.insert("job".to_owned(), Json::Scalar(format!("\"{job}\"").into()));
-        if let Some(Json::Object(former)) = self.document(Section::Desired).get("firmware") {
-            for name in former.keys() {
-                firmware.entry(name.clone()).or_insert(Json::Null);
-            }
-        }
-        let patch = Object::from([("firmware".to_owned(), Json::Object(firmware))]);
-        SectionWrite {
-            section: Section::Desired,
-            mode: WriteMode::Merge,
-            json: Json::Object(patch).to_string(),
-        }
-    }
-
-    /// A version counts once a later session than the one that took the order has told it, and has stayed.
-    fn prove_firmware(
-        &mut self,
-        (order, wanted, soak_secs): (&Order, &str, u32),
-        share: &mut Share,
-        cause: &Cause,
-    ) -> bool {
-        let soak = self.now().plus_millis(u64::from(soak_secs) * 1000);
-        if !cause.tells_firmware {
-            return share.why == Why::Soak && self.soak(order, wanted, (share.clone(), soak));
-        }
-        let later = self
-            .session()
-            .is_some_and(|session| session.generation > share.generation);
-        let (version, state, more) = self.firmware();
-        let said = state.unwrap_or_default().to_lowercase();
-        let installs = ["installing", "installed", "applying", "rebooting"].contains(&said.as_str());
-        let works = installs || ["downloading", "downloaded", "verifying", "waiting"].contains(&said.as_str());
-        let told = format!("{said}{more}");
-        if ["failed", "error"].contains(&said.as_str()) {
-            self.end(share.clone(), Why::Error, &told);
-        } else if ["refused", "rejected"].contains(&said.as_str()) {
-            self.end(share.clone(), Why::ByDevice, &told);
-        } else if later && version.as_deref() == Some(wanted) {
-            match soak_secs {
-                0 => self.end(share.clone(), Why::Proved, &format!("{wanted} runs")),
-                _ => self.note(share.clone(), Why::Soak, soak, &format!("{wanted} runs")),
-            }
-        } else if later && share.installs && !works {
-            let version = version.as_deref().unwrap_or("no version");
-            self.end(share.clone(), Why::RolledBack, &format!("it came back with {version}"));
-        } else {
-            (share.why, share.since, share.detail) = (Why::Step, self.now(), bounded(told));
-            share.installs |= installs;
-            return false;
-        }
-        true
-    }
-
-    /// The new version has run for a while, or its device is away and may come back with another one.
-    fn soak(&mut self, order: &Order, wanted: &str, (share, later): (Share, Timestamp)) -> bool {
-        let silence = share.since.plus_millis(u64::from(order.silence_secs) * 1000);
-        match (share.due.is_some_and(|due| due <= self.now()), self.session().is_some()) {
-            (false, _) => {}
-            (true, true) => self.end(share, Why::Proved, &format!("{wanted} runs")),
-            (true, false) if silence <= self.now() => return false,
-            (true, false) => self.note(
-                share,
-                Why::Soak,
-                later.max(self.now().plus_millis(BUSY_MS)),
-                "offline again",
-            ),
-        }
-        true
-    }
-
-    /// It was told, and something has to come of it.
-    fn wait_for_it(&mut self, order: &Order, share: Share) {
-        let connected = self.session().is_some();
-        let why = match (share.why, connected) {
-            (Why::Called, _) => Why::Called,
-            (Why::Step, true) => Why::Step,
-            (Why::Seen, true) => Why::Seen,
-            (_, true) => Why::Unseen,
-            (_, false) => Why::Offline,
-        };
-        let since = if why == share.why { share.since } else { self.now() };
+    /// When a device that has been silent since `since` has failed.
+    pub(super) fn silence_deadline(&self, order: &Order, since: Timestamp) -> Timestamp {
+        let silence_ms = u64::from(order.silence_secs) * 1000;
         let pause_end = self.context.policy.rules.restore().pause_end(self.now());
-        let silence = since.max(pause_end).plus_millis(u64::from(order.silence_secs) * 1000);
+        let deadline = since.max(pause_end).plus_millis(silence_ms);
         // The devices of a tenant that was disabled get time to reconnect.
-        let changed = self
-            .context
-            .policy
-            .standing
-            .tenant_changed
-            .get(&self.context.key.tenant);
-        let grace_ms = (u64::from(order.silence_secs) * 1000).min(RECONNECT_GRACE_MS);
-        let silence = changed.map_or(silence, |at| silence.max(at.plus_millis(grace_ms)));
+        let standing = &self.context.policy.standing;
+        let changed = standing.tenant_changed.get(&self.context.key.tenant);
+        changed.map_or(deadline, |at| {
+            deadline.max(at.plus_millis(silence_ms.min(RECONNECT_GRACE_MS)))
+        })
+    }
+
+    /// Sets the timer of an execution that has started and has no result yet.
+    fn wait_for_it(&mut self, order: &Order, mut share: Share) {
+        if let (Why::Soak, Work::Firmware { soak_secs, .. }) = (share.why, &order.work) {
+            let detail = share.detail.clone();
+            return match self.soak_due(order, *soak_secs, &share) {
+                Some(due) => self.note(share, Why::Soak, due.min(order.until), &detail),
+                None => self.end(order, share, Why::Silent, "it did not connect again after the soak"),
+            };
+        }
+        let connected = self.session().is_some();
+        let why = match share.why {
+            // An attempt stays one while its device reboots or sleeps.
+            Why::Called | Why::Step | Why::Seen => share.why,
+            _ if connected => Why::Unseen,
+            _ => Why::Offline,
+        };
+        if why != share.why || why != Why::Called && self.session_changed() {
+            (share.why, share.since) = (why, self.now());
+        }
+        let since = share.since;
         let is_message = matches!(order.work, Work::Message { .. });
-        let due = match (why, share.due) {
+        let mut due = match (why, share.due) {
             (Why::Called, Some(due)) => due,
-            // Nobody has heard of it yet; messages end by themselves.
+            // The device has not been connected since the start; messages expire by themselves.
             _ if share.generation == 0 || is_message => order.until,
-            _ => silence,
+            _ => self.silence_deadline(order, since),
         };
         if due < order.until && self.context.is_over(since, due) {
             let detail = match why {
                 Why::Called => "no answer came; it may have run".to_owned(),
-                Why::Offline => format!("it took the work and is offline since {since}"),
+                _ if !connected => format!("it took the work and is offline since {since}"),
                 _ => format!("it took the work and said nothing since {since}"),
             };
-            return self.end(share, Why::Silent, &detail);
+            return self.end(order, share, Why::Silent, &detail);
+        }
+        if let Some(window) = &order.window {
+            if self.is_revocable(&order.work, &share, share.generation > 0) {
+                let closes = window.closes_at(self.zone(window).0, self.now());
+                due = closes.map_or(due, |closes| due.min(closes));
+            }
         }
         let detail = if why == Why::Step {
             share.detail.clone()
@@ -626,7 +645,11 @@ impl<'a> Scratch<'a> {
         self.note(share, why, due.min(order.until), &detail);
     }
 
-    fn end(&mut self, share: Share, why: Why, detail: &str) {
+    /// An execution that ends without success leaves no firmware order or queued message behind.
+    fn end(&mut self, order: &Order, share: Share, why: Why, detail: &str) {
+        if share.begun_at.is_some() && why.state() != ShareState::Done {
+            self.withdraw(share.job, &order.work);
+        }
         self.change(share, (why, None), detail);
     }
 
@@ -662,14 +685,14 @@ fn needs_device(work: &Work) -> bool {
     }
 }
 
-fn text(value: &Json) -> Option<String> {
+pub(super) fn text(value: &Json) -> Option<String> {
     match value {
         Json::Scalar(text) => Some(serde_json::from_str(text).unwrap_or_else(|_| text.to_string())),
         _ => None,
     }
 }
 
-fn bounded(mut detail: String) -> String {
+pub(super) fn bounded(mut detail: String) -> String {
     let end = (0..=DETAIL_BYTES_MAX).rev().find(|end| detail.is_char_boundary(*end));
     detail.truncate(end.unwrap_or(0).min(detail.len()));
     detail

@@ -6,11 +6,13 @@
 mod share;
 mod standing;
 mod text;
+mod undo;
 mod window;
 
 pub use share::{
     Counts, Held, JobId, Returned, Share, ShareAsk, ShareState, Shares, Why, DETAIL_BYTES_MAX, SHARES_MAX,
 };
 pub use standing::{place_of, Configuration, Halt, Order, Proof, Settings, Standing, Work, EVERYBODY};
-pub(super) use text::{agrees, at};
+pub(super) use text::{agrees, at, leaves};
+pub use undo::{PatchUndo, ReplacedValue};
 pub use window::{Window, Zone};

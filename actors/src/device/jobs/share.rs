@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::undo::PatchUndo;
+use crate::level::Level;
 use crate::time::Timestamp;
 
 /// Shares of one device that have not ended; more are refused.
@@ -167,7 +169,7 @@ pub struct Share {
     pub taken_at: Timestamp,
     /// When something was done to the device.
     pub begun_at: Option<Timestamp>,
-    /// Of the session that heard of it; 0: none has.
+    /// Of the session that got the order, or that last reported on the firmware update; 0: there was none.
     pub generation: u64,
     /// Version of `desired` that tells of it, or the number of the message.
     pub version: u64,
@@ -223,6 +225,9 @@ pub struct Shares {
     ended: Vec<JobId>,
     /// In the order of their paths.
     pub held: Vec<Held>,
+    /// In the order of the patches. Not part of the format of level 1: the row has it as a suffix.
+    #[serde(skip)]
+    pub undo: Vec<PatchUndo>,
 }
 
 impl Shares {
@@ -231,6 +236,7 @@ impl Shares {
             open: Vec::new(),
             ended: Vec::new(),
             held: Vec::new(),
+            undo: Vec::new(),
         }
     }
 
@@ -271,6 +277,7 @@ impl Shares {
                     self.ended.remove(0);
                 }
                 self.ended.push(share.job);
+                self.undo.retain(|undo| undo.job != share.job);
             }
         }
         true
@@ -282,7 +289,7 @@ impl Shares {
 pub enum ShareAsk {
     /// The job wants something of it. Repeated, it changes nothing.
     Take { job: JobId, place: u32 },
-    /// Whatever the jobs let begin, or what time has brought.
+    /// Evaluates deadlines and conditions. Starts no execution.
     Tend,
     /// What came of a method.
     Returned { job: JobId, returned: Returned },
@@ -296,6 +303,9 @@ pub enum ShareAsk {
         rule: String,
         to: String,
     },
+    /// As `Tend`, and starts this job's execution if nothing blocks it. No other command starts one, so its sender
+    /// enforces the rate. Never sent between nodes. `level`: the cluster's feature level.
+    Start { job: JobId, level: Level },
 }
 
 /// How the call of a method ended.

@@ -89,6 +89,15 @@ impl Window {
         self.opens_at(zone, now).is_none()
     }
 
+    /// When the window that opened last closes.
+    pub(in crate::device) fn closes_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
+        let here = jiff::Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
+        let here = here.to_zoned(zone.rules());
+        let opened = self.opens.find_previous_occurrence(&here, true).ok()?;
+        let opened = Timestamp(u64::try_from(opened.timestamp().as_second()).ok()? * 1000);
+        Some(opened.plus_millis(u64::from(self.lasts_secs) * 1000))
+    }
+
     /// `None`: it is open. Otherwise when it opens next; far away where it never does.
     pub(in crate::device) fn opens_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
         let here = i64::try_from(now.0).ok();

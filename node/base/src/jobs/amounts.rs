@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actors::time::Timestamp;
 use actors::wire::duration;
-use cluster::catalog::plan::WHOLE;
+use cluster::catalog::plan::{Rate, WHOLE};
 use serde_json::Value;
 
 use crate::stamp;
@@ -28,24 +28,23 @@ pub fn share(given: &Value) -> Result<u32, String> {
         .ok_or_else(|| format!("{given} is no share of the devices; write \"10%\""))
 }
 
-/// `500/min`, `10/s`, `6000/h`; in a minute.
+/// `500/min`, `10/s`, `10/h`.
 ///
 /// # Errors
 /// Says what a rate looks like.
-pub fn rate(text: &str) -> Result<u32, String> {
-    let per_min = text.split_once('/').and_then(|(number, unit)| {
+pub fn rate(text: &str) -> Result<Rate, String> {
+    let per_hour = text.split_once('/').and_then(|(number, unit)| {
         let number = number.trim().parse::<u64>().ok()?;
         match unit.trim() {
-            "s" | "sec" | "second" => number.checked_mul(60),
-            "m" | "min" | "minute" => Some(number),
-            "h" | "hour" => Some(number.div_ceil(60)),
+            "s" | "sec" | "second" => number.checked_mul(3_600),
+            "m" | "min" | "minute" => number.checked_mul(60),
+            "h" | "hour" => Some(number),
             _ => None,
         }
     });
-    per_min
-        .and_then(|rate| u32::try_from(rate).ok())
-        .filter(|rate| (1..=600_000).contains(rate))
-        .ok_or_else(|| format!("{text:?} is no rate of 1/min to 10000/s; write \"500/min\""))
+    per_hour
+        .and_then(Rate::from_per_hour)
+        .ok_or_else(|| format!("{text:?} is no rate of 1/h to 10000/s; write \"500/min\""))
 }
 
 /// # Errors
@@ -114,9 +113,17 @@ mod tests {
 
     #[test]
     fn rates_and_times_have_units() {
-        assert_eq!(rate("500/min"), Ok(500));
-        assert_eq!(rate("10 / s"), Ok(600));
-        assert_eq!(rate("90/h"), Ok(2));
+        for (given, shown) in [
+            ("500/min", "500/min"),
+            ("10 / s", "600/min"),
+            ("90/h", "90/h"),
+            ("120/h", "2/min"),
+        ] {
+            assert_eq!(rate(given).map(|rate| rate.to_string()), Ok(shown.to_owned()));
+        }
+        // Level 1 stored the count per minute.
+        let stored = actors::wire::codec::decode::<Rate>(&actors::wire::codec::encode(&500u32));
+        assert_eq!(stored.ok(), rate("500/min").ok());
         for bad in ["500", "0/min", "-1/s", "5/day", "99999999/s"] {
             assert!(rate(bad).unwrap_err().contains("500/min"), "{bad}");
         }

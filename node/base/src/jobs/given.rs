@@ -57,7 +57,7 @@ pub struct WaveGiven {
     /// … but at least so many.
     #[serde(default)]
     min: u64,
-    /// How fast devices begin: `500/min`.
+    /// How fast devices start: `500/min`, `10/s` or `10/h`.
     rate: Option<String>,
 }
 
@@ -196,11 +196,11 @@ fn target(condition_given: &Option<Value>, devices: Option<Vec<String>>) -> Resu
 
 pub fn waves(given: Option<Vec<WaveGiven>>) -> Result<Vec<Wave>, Mistake> {
     let read = given.unwrap_or_default().into_iter().map(|wave| {
-        let per_min = wave.rate.as_deref().map(amounts::rate).transpose();
+        let rate = wave.rate.as_deref().map(amounts::rate).transpose();
         Ok(Wave {
             share: amounts::share(&wave.share)?,
             min: wave.min,
-            per_min: per_min?,
+            rate: rate?,
         })
     });
     let mut waves = read.collect::<Result<Vec<_>, String>>().map_err(invalid)?;
@@ -210,11 +210,11 @@ pub fn waves(given: Option<Vec<WaveGiven>>) -> Result<Vec<Wave>, Mistake> {
         ));
     }
     if waves.last().is_none_or(|last| last.share < WHOLE) {
-        let per_min = waves.last().and_then(|last| last.per_min);
+        let rate = waves.last().and_then(|last| last.rate);
         waves.push(Wave {
             share: WHOLE,
             min: 0,
-            per_min,
+            rate,
         });
     }
     Ok(waves)

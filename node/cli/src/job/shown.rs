@@ -109,16 +109,16 @@ fn reasons(job: &Value, state: &str) -> String {
 
 fn waves(job: &Value) {
     let waves = job["waves"].as_array().map_or(&[][..], Vec::as_slice);
-    if waves.len() < 2 {
+    if waves.len() < 2 && waves.iter().all(|wave| wave["rate"].is_null()) {
         return;
     }
     let row = |(at, wave): (usize, &Value)| {
         let share = wave["share"]
             .as_f64()
             .map_or_else(String::new, |share| format!("{}%", (share * 1e6).round() / 1e4));
-        let rate = wave["rate_per_min"]
-            .as_f64()
-            .map_or_else(|| "-".to_owned(), |rate| format!("{rate}/min"));
+        let per_min = wave["rate_per_min"].as_f64().map(|rate| format!("{rate}/min"));
+        let rate = wave["rate"].as_str().map(str::to_owned).or(per_min);
+        let rate = rate.unwrap_or_else(|| "-".to_owned());
         let opened = wave["opened_at"].as_str().unwrap_or("not open").to_owned();
         vec![(at + 1).to_string(), share, rate, opened]
     };
@@ -207,7 +207,7 @@ fn rehearsed(found: &Value) -> Vec<String> {
     if !unknown.is_empty() {
         let some = unknown.iter().take(10).cloned().collect::<Vec<_>>().join(", ");
         let more = if unknown.len() > 10 { ", …" } else { "" };
-        let count = grouped(unknown.len() as u64);
+        let count = grouped(number(&found["unknown_count"]).max(unknown.len() as u64));
         lines.push(format!("not registered, and left out: {count} ({some}{more})"));
     }
     lines.push("nothing was begun".to_owned());
@@ -251,5 +251,7 @@ mod tests {
         assert_eq!(said[0], "devices addressed: 7,000; away now: 312");
         assert_eq!(said[1], "among them: pump-1, pump-2, …");
         assert!(said[2] == "not registered, and left out: 1 (x)", "{said:?}");
+        let many = rehearsed(&json!({"unknown": ["x"], "unknown_count": 500}));
+        assert!(many[1].contains("left out: 500"), "{many:?}");
     }
 }

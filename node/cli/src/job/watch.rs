@@ -11,7 +11,8 @@ use crate::output::{self, Output, Progress};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Returns [`Exit::Success`] where the job has succeeded on every device, else [`Exit::Violation`].
+/// Returns [`Exit::Success`] where the job has succeeded on every device and named no unregistered one, else
+/// [`Exit::Violation`].
 ///
 /// # Errors
 /// There is no such job, or the token does not permit to see it. Nodes that do not answer are waited for.
@@ -51,7 +52,8 @@ fn is_over(job: &Value) -> bool {
 }
 
 fn verdict(job: &Value) -> Exit {
-    match count(job, "done") == job["addressed"].as_u64().unwrap_or(0) {
+    let named = ["addressed", "unknown"].map(|key| job[key].as_u64().unwrap_or(0));
+    match count(job, "done") == named.iter().sum::<u64>() {
         true => Exit::Success,
         false => Exit::Violation,
     }
@@ -80,5 +82,7 @@ mod tests {
             let job = json!({ "state": state, "addressed": 2, "counts": counts });
             assert_eq!((is_over(&job), verdict(&job)), (is_ended, exit), "{job}");
         }
+        let with_unknown_id = json!({ "state": "ended", "addressed": 2, "unknown": 1, "counts": { "done": 2 } });
+        assert_eq!(verdict(&with_unknown_id), Exit::Violation);
     }
 }

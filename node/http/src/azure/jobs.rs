@@ -133,7 +133,7 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
                 waves: vec![Wave {
                     share: WHOLE,
                     min: 0,
-                    per_min: None,
+                    rate: None,
                 }],
                 next: Next {
                     done: WHOLE,

@@ -13,6 +13,7 @@ use actors::id::{DeviceId, DeviceKey, ImageId};
 use actors::time::Timestamp;
 use cluster::admin::{CreateJob, JobCreated, SteerJob, Steering};
 use cluster::api::{DeviceQuery, ShareQuery};
+use cluster::catalog::jobs::Stage;
 use cluster::catalog::plan::{condition, Target};
 use cluster::catalog::Job;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -120,15 +121,16 @@ async fn rehearse(context: &Context, job: &CreateJob) -> Result<Rehearsal, Probl
     let Target::Where(text) = &job.plan.target else {
         let reads = futures::stream::iter(&job.devices).map(|id| look(context, id));
         let mut reads = std::pin::pin!(reads.buffered(READS));
-        let mut unknown = Vec::new();
+        let (mut unknown, mut unknown_count) = (Vec::new(), 0);
         while let Some((id, view)) = reads.try_next().await? {
+            unknown_count += u64::from(view.is_none());
             match view {
                 Some(view) => count(&view),
                 None if unknown.len() < UNKNOWN_TOLD => unknown.push(id.to_string()),
                 None => {}
             }
         }
-        rehearsal.unknown = unknown;
+        (rehearsal.unknown, rehearsal.unknown_count) = (unknown, unknown_count);
         return Ok(rehearsal);
     };
     let filter = condition(text).map_err(|error| Problem::new(Kind::BadFilter, error))?;
@@ -184,10 +186,31 @@ async fn find(context: &Context, text: &str) -> Result<(JobId, Arc<Job>), Proble
 }
 
 /// The job as all shards say that it is.
-async fn told(context: &Context, id: JobId) -> Result<JobView, Problem> {
+pub(super) async fn told(context: &Context, id: JobId) -> Result<JobView, Problem> {
     let (id, job) = find(context, &id.to_string()).await?;
-    let mut views = views(context, vec![(id, job)]).await?;
+    let stage = job.stage;
+    let mut views = views(context, vec![(id, job)]).await.map_err(|mut problem| {
+        if problem.kind != Kind::Overloaded {
+            problem.detail = without_counts(id, stage);
+        }
+        problem
+    })?;
     views.pop().ok_or_else(|| missing(&id.to_string()))
+}
+
+/// Explains the state of a job whose counts cannot be read. A request that changed the job has taken effect.
+fn without_counts(id: JobId, stage: Stage) -> String {
+    let effect = match stage {
+        Stage::Addressing | Stage::Running => {
+            " Until it does, no wave opens and the failure threshold applies to the other shards."
+        }
+        _ => "",
+    };
+    format!(
+        "job {id} is {}, but its counts are unavailable because a shard does not answer.{effect} See `holdfast cluster \
+         status`",
+        stage.told()
+    )
 }
 
 async fn views(context: &Context, jobs: Vec<(JobId, Arc<Job>)>) -> Result<Vec<JobView>, Problem> {
@@ -199,9 +222,20 @@ async fn views(context: &Context, jobs: Vec<(JobId, Arc<Job>)>) -> Result<Vec<Jo
     let tallies = context.finish(tallies, Ask::Read).await?;
     let views = jobs.iter().zip(&tallies);
     let restore = context.app.backend.definitions().restore();
+    let is_enabled = context.app.backend.tenants().borrow().is_enabled(context.tenant);
+    let hold = match (is_enabled, context.app.backend.caught_up()) {
+        (false, _) => Some("its tenant is disabled; the job continues when the tenant is enabled"),
+        (true, false) => {
+            Some("this node cannot confirm the catalog, so its shards start no device; see `holdfast cluster status`")
+        }
+        (true, true) => None,
+    };
     let views = views.map(|((id, job), tally)| {
         let mut view = JobView::new(*id, job, tally);
-        if job.is_held_by(restore) && job.stage != cluster::catalog::jobs::Stage::Paused {
+        if let Some(reason) = hold.filter(|_| matches!(job.stage, Stage::Addressing | Stage::Running)) {
+            (view.state, view.why) = ("held", reason.to_owned());
+        }
+        if job.is_held_by(restore) && job.stage != Stage::Paused {
             (view.state, view.why) = ("paused", super::restore::JOB_PAUSED.to_owned());
         }
         view
@@ -366,27 +400,25 @@ pub async fn stop(context: Context, id: web::Path<String>) -> Result<HttpRespons
     steer(context, &id, Steering::Stop).await
 }
 
-/// A link to an image ends with its job.
-fn renewed(context: &Context, work: Work, until: Timestamp) -> Work {
+/// The same work with a new download link, because a link ends with its job. Fails if the image was removed.
+fn renewed(context: &Context, work: Work, until: Timestamp) -> Result<Work, Problem> {
     let Work::Firmware {
         version,
         settings,
         soak_secs,
     } = work
     else {
-        return work;
+        return Ok(work);
     };
-    let mut told: Value = serde_json::from_str(&settings).unwrap_or_default();
-    let id = told["sha256"].as_str().and_then(ImageId::parse);
-    // Images of somebody else's store are not here.
-    if let Some(Ok(link)) = id.map(|id| artifacts::link(context, id, until)) {
-        told["url"] = link.url.into();
+    let mut order: Value = serde_json::from_str(&settings).unwrap_or_default();
+    if let Some(id) = order["sha256"].as_str().and_then(ImageId::parse) {
+        order["url"] = artifacts::link(context, id, until)?.url.into();
     }
-    Work::Firmware {
+    Ok(Work::Firmware {
         version,
-        settings: told.to_string(),
+        settings: order.to_string(),
         soak_secs,
-    }
+    })
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -401,7 +433,8 @@ pub struct RetryGiven {
 
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/retry", tag = "jobs", operation_id = "retryJob",
     params(("id" = String, Path, description = "Job, as `j-17`")), request_body = RetryGiven,
-    responses((status = 201, description = "A new job of exactly those devices", body = JobView)))]
+    responses((status = 201, description = "A new job of exactly those devices", body = JobView),
+        (status = 404, description = "The job or its firmware image does not exist")))]
 pub async fn retry(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
     let given: RetryGiven = match body.bytes.is_empty() {
         true => RetryGiven {
@@ -428,8 +461,11 @@ pub async fn retry(context: Context, id: web::Path<String>, body: Body) -> Resul
     let mut plan = record.plan.clone();
     plan.until = until.map_err(|error| Problem::new(Kind::InvalidBody, error))?;
     plan.target = Target::Again { job: former, whys };
-    plan.work = renewed(&context, plan.work, plan.until);
     let mut told: Value = serde_json::from_str(&record.told).unwrap_or_default();
+    // A URL that the operator gave stays as it is.
+    if told["do"]["firmware"]["url"].is_null() {
+        plan.work = renewed(&context, plan.work, plan.until)?;
+    }
     told["where"] = format!("{states} of {former}").into();
     let job = CreateJob {
         tenant: context.tenant,

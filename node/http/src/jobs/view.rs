@@ -6,10 +6,10 @@ use actors::device::jobs::{ShareState, EVERYBODY};
 use actors::device::{JobId, Why};
 use cluster::api::ShareTold;
 use cluster::catalog::jobs::Tally;
-use cluster::catalog::plan::WHOLE;
+use cluster::catalog::plan::{Rate, WHOLE};
 use cluster::catalog::Job;
 use cluster::jobs::progress;
-use node_base::stamp;
+use node_base::{clock, stamp};
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -50,21 +50,26 @@ pub struct JobView {
 pub struct WaveView {
     pub share: f64,
     pub min: u64,
-    pub rate_per_min: Option<u32>,
+    /// As `500/min` or `10/h`; null: unlimited.
+    pub rate: Option<String>,
+    /// The same per minute; a fraction for a rate such as `10/h`.
+    #[schema(value_type = Option<f64>)]
+    pub rate_per_min: Option<Value>,
     /// Null: it has not opened.
     pub opened_at: Option<String>,
 }
 
 impl JobView {
     pub fn new(id: JobId, job: &Job, tally: &Tally) -> Self {
-        let (state, why) = progress::told(job, tally);
+        let (state, why) = progress::told(job, tally, clock::now());
         let mut told: Value = serde_json::from_str(&job.told).unwrap_or_default();
         let counts = ShareState::ALL.map(|state| (state.name(), tally.counts.of(state)));
         let reasons = tally.counts.0.iter();
         let waves = job.plan.waves.iter().enumerate().map(|(at, wave)| WaveView {
             share: f64::from(wave.share) / f64::from(WHOLE),
             min: wave.min,
-            rate_per_min: wave.per_min,
+            rate: wave.rate.map(|rate| rate.to_string()),
+            rate_per_min: wave.rate.map(per_minute),
             opened_at: job.waves.get(at).copied().map(stamp::text),
         });
         Self {
@@ -85,6 +90,14 @@ impl JobView {
             reasons: reasons.map(|(why, count)| (reason(*why), *count)).collect(),
             waves: waves.collect(),
         }
+    }
+}
+
+/// A whole number stays an integer in JSON.
+fn per_minute(rate: Rate) -> Value {
+    match rate.is_hourly() {
+        true => (f64::from(rate.per_hour()) / 60.0).into(),
+        false => (rate.per_hour() / 60).into(),
     }
 }
 
@@ -145,4 +158,6 @@ pub struct Rehearsal {
     pub sample: Vec<String>,
     /// Ids that are no devices, at most 100 of them.
     pub unknown: Vec<String>,
+    /// How many ids are no devices.
+    pub unknown_count: u64,
 }

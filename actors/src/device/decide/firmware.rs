@@ -1,0 +1,195 @@
+//! The server's side of the firmware protocol (`docs/firmware-protocol.md`): the order in `desired.firmware`, and what
+//! the reports in `reported.firmware` mean for a job execution.
+
+use super::shares::{bounded, text, Scratch};
+use crate::device::document::{parse_object, Json, Object};
+use crate::device::jobs::{JobId, Order, Share, Why};
+use crate::device::{Command, DeviceState, Event, Section, SectionWrite, WriteMode};
+use crate::time::Timestamp;
+
+const PREPARING: [&str; 4] = ["downloading", "downloaded", "verifying", "waiting"];
+const INSTALLING: [&str; 4] = ["installing", "installed", "applying", "rebooting"];
+const FAILED: [&str; 2] = ["failed", "error"];
+const REFUSED: [&str; 2] = ["refused", "rejected"];
+const AT_REST: [&str; 2] = ["idle", "done"];
+/// How long a session that opens after the soak has to report a rollback.
+const REPORT_GRACE_MS: u64 = 30_000;
+
+/// The members of `firmware` in one report. Members that earlier reports left in the twin are not part of it.
+#[derive(Clone, Default)]
+pub(super) struct FirmwareReport {
+    has_version: bool,
+    job: Option<String>,
+    /// In lower case.
+    state: Option<String>,
+    progress: Option<String>,
+    error: Option<String>,
+    /// `state` or `error` differs from the twin before the report.
+    is_new_state: bool,
+    is_new_progress: bool,
+}
+
+impl FirmwareReport {
+    /// `None`: the command is no accepted report, or has no object `firmware`.
+    pub(super) fn of(command: &Command, events: &[Event], before: &DeviceState) -> Option<Self> {
+        let Command::UpdateTwin { writes, .. } = command else {
+            return None;
+        };
+        let write = writes.iter().find(|write| write.section == Section::Reported)?;
+        if before.shares().open.is_empty() || !events.iter().any(|event| matches!(event, Event::TwinSectionChanged(_)))
+        {
+            return None;
+        }
+        let report = firmware_of(&write.json)?;
+        let known = before.twin.section(Section::Reported).json.as_deref();
+        let known = known.and_then(firmware_of).unwrap_or_default();
+        let member = |name: &str| report.get(name).and_then(text).filter(|value| !value.is_empty());
+        let is_new = |name: &str| member(name).is_some() && report.get(name) != known.get(name);
+        Some(Self {
+            has_version: member("version").is_some(),
+            job: member("job"),
+            state: member("state").map(|state| state.to_lowercase()),
+            progress: member("progress"),
+            error: member("error"),
+            is_new_state: is_new("state") || is_new("error"),
+            is_new_progress: is_new("progress"),
+        })
+    }
+
+    /// Only the version counts in a report that names another job.
+    fn for_job(&self, job: JobId) -> Self {
+        match &self.job {
+            Some(named) if *named != job.to_string() => Self {
+                has_version: self.has_version,
+                ..Self::default()
+            },
+            _ => self.clone(),
+        }
+    }
+
+    fn is_in(&self, states: &[&str]) -> bool {
+        self.state.as_deref().is_some_and(|state| states.contains(&state))
+    }
+
+    /// A device that reports its whole state periodically repeats the result of its previous update.
+    fn is_repetition(&self) -> bool {
+        self.job.is_none() && self.has_version && !self.is_new_state
+    }
+
+    fn detail(&self) -> String {
+        let state = self.state.as_deref().unwrap_or_default();
+        match (&self.error, &self.progress) {
+            (Some(error), _) => format!("{state}: {error}"),
+            (None, Some(progress)) => format!("{state} {progress} %").trim_start().to_owned(),
+            (None, None) => state.to_owned(),
+        }
+    }
+}
+
+fn firmware_of(section: &str) -> Option<Object> {
+    match parse_object(section).ok()?.remove("firmware")? {
+        Json::Object(firmware) => Some(firmware),
+        _ => None,
+    }
+}
+
+impl Scratch<'_> {
+    pub(super) fn firmware_version(&self) -> Option<String> {
+        let reported = self.state.twin.section(Section::Reported).json.as_deref()?;
+        firmware_of(reported)?.get("version").and_then(text)
+    }
+
+    /// The write that replaces `desired.firmware` with the job's order.
+    pub(super) fn order_firmware(&self, job: JobId, settings: &str) -> SectionWrite {
+        let mut firmware = parse_object(settings).unwrap_or_default();
+        firmware.insert("job".to_owned(), Json::Scalar(format!("\"{job}\"").into()));
+        if let Some(Json::Object(former)) = self.document(Section::Desired).get("firmware") {
+            for name in former.keys() {
+                firmware.entry(name.clone()).or_insert(Json::Null);
+            }
+        }
+        let patch = Object::from([("firmware".to_owned(), Json::Object(firmware))]);
+        SectionWrite {
+            section: Section::Desired,
+            mode: WriteMode::Merge,
+            json: Json::Object(patch).to_string(),
+        }
+    }
+
+    /// Advances the execution by a report, or by time. Returns its result if it has one.
+    pub(super) fn firmware_result(
+        &self,
+        (wanted, soak_secs): (&str, u32),
+        share: &mut Share,
+        report: Option<&FirmwareReport>,
+    ) -> Option<(Why, String)> {
+        if let Some(result) = report.and_then(|report| self.apply_report(wanted, share, &report.for_job(share.job))) {
+            return Some(result);
+        }
+        if share.why != Why::Soak || self.now() < soak_end(share, soak_secs) {
+            return None;
+        }
+        // A device may have rolled back while it was offline, so a new session gets time to report its version.
+        let is_alive = match self.session() {
+            Some(session) => {
+                session.generation == share.generation || session.since.plus_millis(REPORT_GRACE_MS) <= self.now()
+            }
+            None => self.session_changed(),
+        };
+        is_alive.then(|| (Why::Proved, format!("{wanted} runs")))
+    }
+
+    /// `share.generation` becomes the last session that reported progress or the new version.
+    fn apply_report(&self, wanted: &str, share: &mut Share, report: &FirmwareReport) -> Option<(Why, String)> {
+        let is_result = report.is_in(&FAILED) || report.is_in(&REFUSED);
+        if is_result && !report.is_repetition() {
+            let why = if report.is_in(&FAILED) {
+                Why::Error
+            } else {
+                Why::ByDevice
+            };
+            return Some((why, report.detail()));
+        }
+        let generation = self.session().map_or(0, |session| session.generation);
+        let has_reconnected = generation > share.generation;
+        let version = self.firmware_version();
+        let runs_wanted = version.as_deref() == Some(wanted);
+        if runs_wanted && (has_reconnected || share.why == Why::Soak) {
+            if share.why != Why::Soak {
+                (share.why, share.since, share.detail) = (Why::Soak, self.now(), bounded(format!("{wanted} runs")));
+            }
+            share.generation = generation;
+            return None;
+        }
+        let is_working = report.is_in(&PREPARING) || report.is_in(&INSTALLING);
+        let has_restarted = has_reconnected && share.installs && !is_working;
+        if share.why == Why::Soak || has_restarted && (report.has_version || report.state.is_some()) {
+            let version = version.as_deref().unwrap_or("no version");
+            return Some((Why::RolledBack, format!("it came back with {version}")));
+        }
+        let is_news = (report.is_new_state || report.is_new_progress) && !is_result && !report.is_in(&AT_REST);
+        if is_working || is_news || runs_wanted {
+            (share.why, share.since, share.detail) = (Why::Step, self.now(), bounded(report.detail()));
+            share.generation = generation;
+            share.installs |= report.is_in(&INSTALLING);
+        }
+        None
+    }
+
+    /// When a soaking execution is evaluated again. `None`: the device has been offline for too long.
+    pub(super) fn soak_due(&self, order: &Order, soak_secs: u32, share: &Share) -> Option<Timestamp> {
+        let end = soak_end(share, soak_secs);
+        if self.now() < end {
+            return Some(end);
+        }
+        if let Some(session) = self.session() {
+            return Some(session.since.plus_millis(REPORT_GRACE_MS));
+        }
+        let deadline = self.silence_deadline(order, end);
+        (!self.context.is_over(end, deadline)).then_some(deadline)
+    }
+}
+
+fn soak_end(share: &Share, soak_secs: u32) -> Timestamp {
+    share.since.plus_millis(u64::from(soak_secs) * 1000)
+}

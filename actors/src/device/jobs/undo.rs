@@ -1,0 +1,21 @@
+//! The values that a job replaced in `desired` while its device was offline, kept so that the job can be withdrawn.
+//! Stored: append only. From [`crate::level::Level::JOB_CONTROL`] on.
+
+use serde::{Deserialize, Serialize};
+
+use super::share::JobId;
+
+/// The undo record of one job execution. It is deleted when the execution ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PatchUndo {
+    pub job: JobId,
+    pub values: Vec<ReplacedValue>,
+}
+
+/// One path of `desired`. The values are JSON; `null` stands for a missing property.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplacedValue {
+    pub path: Vec<String>,
+    pub previous: String,
+    pub written: String,
+}
