@@ -17,7 +17,8 @@ import { Devices } from './pages/devices';
 import { Drills } from './pages/drills';
 import { RunView } from './pages/drills/run';
 import { Home } from './pages/home';
-import { Jobs, JobView, NewJob } from './pages/jobs';
+import { Jobs, JobView } from './pages/jobs';
+import { NewJob } from './pages/new-job';
 import { Routes, RouteView } from './pages/routes';
 import { Rules, RuleView } from './pages/rules';
 import { tenant, to, useRoute } from './route';
@@ -146,7 +147,8 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
     case 'devices':
       return id ? <Device id={id} /> : <Devices />;
     case 'jobs':
-      return id === 'new' ? <NewJob /> : id ? <JobView id={id} /> : <Jobs />;
+      if (id === 'new') return may('twins:write') ? <NewJob /> : <p className="trouble">Creating a job needs the permission twins:write.</p>;
+      return id ? <JobView id={id} /> : <Jobs />;
     case 'alarms':
       return id ? <AlarmView id={id} /> : <Alarms />;
     case 'rules':

@@ -9,6 +9,20 @@ export const count = (value: number) => WHOLE.format(value);
 
 export const number = (value: number) => (Math.abs(value) >= 10_000 ? WHOLE.format(value) : NUMBER.format(value));
 
+const PRECISE = new Intl.NumberFormat('en', { maximumSignificantDigits: 10 });
+
+/** For readings whose differences may be small, such as a latitude. */
+export const precise = (value: number) => (Math.abs(value) >= 1e10 ? WHOLE.format(value) : PRECISE.format(value));
+
+/** Labels of evenly spaced axis ticks, with as many decimals as the spacing has. */
+export function ticks(values: number[]): string[] {
+  const step = Math.abs((values[1] ?? 0) - (values[0] ?? 0));
+  if (step === 0 || values.length < 2) return values.map(precise);
+  // One more than the spacing's magnitude, for spacings such as 0.25.
+  const maximumFractionDigits = Math.min(20, Math.max(0, 1 - Math.floor(Math.log10(step))));
+  return values.map((value) => value.toLocaleString('en', { maximumFractionDigits }));
+}
+
 export function bytes(value: number): string {
   const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
   const at = Math.min(units.length - 1, Math.floor(Math.log2(Math.max(value, 1)) / 10));

@@ -5,4 +5,8 @@ import { createRoot } from 'react-dom/client';
 import { App } from './app';
 
 const root = document.getElementById('root');
-if (root) createRoot(root).render(<App />);
+// Without it, editing a document would round its long numbers.
+const isSupported = typeof (JSON as Partial<JSON>).rawJSON === 'function';
+const UNSUPPORTED = 'This browser is too old for the console: it lacks JSON.rawJSON. Use a current version of Chrome, Edge, Firefox or Safari.';
+
+if (root) createRoot(root).render(isSupported ? <App /> : <p className="trouble">{UNSUPPORTED}</p>);

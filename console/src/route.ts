@@ -22,6 +22,11 @@ function plain(text: string): string {
   }
 }
 
+/** A list as one query parameter. Device ids may contain commas. */
+export const joinList = (items: Iterable<string>) => [...items].map(encodeURIComponent).join(',');
+
+export const splitList = (text: string) => text.split(',').filter(Boolean).map(plain);
+
 /** Whose devices are meant, where the token is good for all tenants; empty: the token's own, or `default`. */
 export const tenant = () => parse(location.hash).query.get('tenant') ?? '';
 

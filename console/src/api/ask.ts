@@ -1,6 +1,7 @@
 /** What the page asks of the node that served it: the public API, and nothing else. */
 
 import { tenant } from '../route';
+import { parseResponse } from './json';
 
 /** A refusal, as every path of the API words it (RFC 9457), or that nobody answers. */
 export class Problem extends Error {
@@ -82,12 +83,14 @@ async function refusal(response: Response): Promise<Problem> {
 /** What a node said. */
 export interface Answer<T> {
   body: T;
+  etag?: string;
 }
 
 export async function ask<T>(asked: Asked, signal?: AbortSignal): Promise<Answer<T>> {
-  const text = await (await send(asked, signal)).text();
+  const response = await send(asked, signal);
+  const text = await response.text();
   // An answer without a body is asked for by who wants none.
-  return { body: (text ? JSON.parse(text) : undefined) as T };
+  return { body: (text ? parseResponse(text) : undefined) as T, etag: response.headers.get('ETag') ?? undefined };
 }
 
 /** As `ask`, until the signal or the deadline: a node that hangs is away like one that is dead. */
@@ -95,6 +98,7 @@ export async function askInTime<T>(asked: Asked, signal: AbortSignal): Promise<A
   const over = new AbortController();
   const end = () => over.abort();
   const timer = setTimeout(end, DEADLINE_MS);
+  if (signal.aborted) end();
   signal.addEventListener('abort', end);
   try {
     return await ask<T>(asked, over.signal);

@@ -2,6 +2,7 @@
 
 import type { Query } from './ask';
 import { send } from './ask';
+import { parseResponse } from './json';
 import type { LiveEvent } from './types';
 
 /** Before the next try to reach a node that is away. */
@@ -16,7 +17,7 @@ export async function follow(query: Query, signal: AbortSignal, tell: (event: Li
       const response = await send({ path: '/api/v1/events', query, headers }, signal);
       for await (const [id, data] of messages(response)) {
         last = id || last;
-        tell(JSON.parse(data) as LiveEvent);
+        tell(parseResponse(data) as LiveEvent);
       }
     } catch {
       // Told by whatever else the page asks.

@@ -2,11 +2,13 @@
 
 import { useCallback, useEffect, useState } from 'react';
 
-import type { Asked } from './ask';
+import type { Answer, Asked } from './ask';
 import { askInTime, Problem } from './ask';
+import { parseDocument } from './json';
 
 interface State<T> {
   body?: T;
+  etag?: string;
   /** Why the last try failed; what was told before stays. */
   problem?: Problem;
   isLoading: boolean;
@@ -25,9 +27,15 @@ export const asProblem = (error: unknown): Problem =>
 
 /** Asks now, and again every so many milliseconds while somebody looks. `null`: nothing is asked. */
 export function useAsk<T>(asked: Asked | null, every?: number): Told<T> {
-  const [state, setState] = useState<State<T>>({ isLoading: asked !== null, at: 0 });
+  return usePoll<T>(asked && JSON.stringify(asked), fetchSerialized, every);
+}
+
+const fetchSerialized = <T>(signal: AbortSignal, key: string) => askInTime<T>(parseDocument(key) as unknown as Asked, signal);
+
+/** As `useAsk`, for any stable `load`. The result of one key is never returned for another. */
+export function usePoll<T>(key: string | null, load: (signal: AbortSignal, key: string) => Promise<Answer<T>>, every?: number): Told<T> {
+  const [state, setState] = useState<State<T> & { key: string }>();
   const [turn, setTurn] = useState(0);
-  const key = asked && JSON.stringify(asked);
   useEffect(() => {
     if (key === null) return;
     const over = new AbortController();
@@ -38,10 +46,13 @@ export function useAsk<T>(asked: Asked | null, every?: number): Told<T> {
       isOwed = document.hidden;
       if (isOwed) return;
       try {
-        const { body } = await askInTime<T>(JSON.parse(key) as Asked, over.signal);
-        if (!over.signal.aborted) setState({ body, isLoading: false, at: Date.now() });
+        const answer = await load(over.signal, key);
+        if (!over.signal.aborted) setState({ ...answer, key, isLoading: false, at: Date.now() });
       } catch (error) {
-        if (!over.signal.aborted) setState((before) => ({ ...before, problem: asProblem(error), isLoading: false }));
+        const problem = asProblem(error);
+        // The previous result stays visible, unless the resource is gone.
+        const kept = (before: typeof state) => (before?.key === key && problem.status !== 404 ? before : { key, at: 0 });
+        if (!over.signal.aborted) setState((before) => ({ ...kept(before), problem, isLoading: false }));
       }
       if (every !== undefined && !over.signal.aborted) timer = setTimeout(() => void look(), every);
     };
@@ -55,9 +66,18 @@ export function useAsk<T>(asked: Asked | null, every?: number): Told<T> {
       clearTimeout(timer);
       document.removeEventListener('visibilitychange', shown);
     };
-  }, [key, every, turn]);
+  }, [key, load, every, turn]);
   const again = useCallback(() => setTurn((turn) => turn + 1), []);
-  return { ...state, again };
+  return { ...(state?.key === key ? state : { isLoading: key !== null, at: 0 }), again };
+}
+
+export type Draft = [text: string, setText: (text: string) => void];
+
+/** The text of an input. It is reset whenever `value` changes. */
+export function useDraft(value: string): Draft {
+  const [draft, setDraft] = useState({ value, text: value });
+  if (draft.value !== value) setDraft({ value, text: value });
+  return [draft.text, (text) => setDraft({ value, text })];
 }
 
 /** What is typed, once nothing more has come for a moment: each question costs the cluster something. */

@@ -23,6 +23,8 @@ export interface Pages<T> {
 }
 
 interface State<T> {
+  /** The request that the rows belong to. */
+  key: string;
   rows: T[];
   next: string | null;
   problem?: Problem;
@@ -34,7 +36,8 @@ interface State<T> {
 /** All rows so far, from the first page on; asked again every so many milliseconds until somebody wants more than that page. */
 export function usePages<T>(asked: Asked, every?: number): Pages<T> {
   const key = JSON.stringify(asked);
-  const [state, setState] = useState<State<T>>({ rows: [], next: null, isLoading: true });
+  const [state, setState] = useState<State<T>>({ key, rows: [], next: null, isLoading: true });
+  if (state.key !== key) setState({ key, rows: [], next: null, isLoading: true });
   const [turn, setTurn] = useState(0);
   const over = useRef(new AbortController());
   const isAsking = useRef(false);
@@ -53,7 +56,7 @@ export function usePages<T>(asked: Asked, every?: number): Pages<T> {
           [found, next] = [body.items, body.next ?? null];
           if (next === null) break;
         }
-        setState({ rows: [...rows, ...found], next, isLoading: false, isLong: rows.length > 0 });
+        if (!signal.aborted) setState({ key, rows: [...rows, ...found], next, isLoading: false, isLong: rows.length > 0 });
       } catch (error) {
         if (!signal.aborted) setState((before) => ({ ...before, problem: asProblem(error), isLoading: false }));
       } finally {

@@ -1,6 +1,11 @@
 /** What the API answers, as far as the console shows it. `/openapi.json` has everything. */
 
-export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
+/** A number that keeps its source text; see `json.ts`. */
+export interface RawNumber {
+  readonly rawJSON: string;
+}
+
+export type Json = null | boolean | number | RawNumber | string | Json[] | { [name: string]: Json };
 export type JsonObject = Record<string, Json>;
 
 export interface Page<T> {
@@ -81,6 +86,7 @@ export interface Cluster {
 
 export interface NodeHistory {
   id: number;
+  reachable: boolean;
   at: string[];
   connections: number[];
   messages_per_sec: number[];

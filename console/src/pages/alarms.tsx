@@ -4,6 +4,7 @@ import { useState } from 'react';
 
 import type { Asked } from '../api/ask';
 import { ask, word } from '../api/ask';
+import { SEVERITIES } from '../api/counts';
 import { useAsk } from '../api/hooks';
 import { usePages } from '../api/pages';
 import type { Alarm, Delivery } from '../api/types';
@@ -11,14 +12,25 @@ import { short } from '../format';
 import { to, useWord } from '../route';
 import { useMay } from '../session';
 import type { Tone } from '../ui/basics';
-import { Action, Ago, Badge, Choice, Facts, Field, FormDialog, Panel, Trouble, typed, View } from '../ui/basics';
-import { Table } from '../ui/table';
+import { Action, Ago, Badge, Choice, Empty, Facts, Field, FormDialog, Panel, Trouble, typed, View } from '../ui/basics';
+import { emptyText, Table } from '../ui/table';
 import { Where } from '../ui/where';
 
 export const severityTone = (severity: string): Tone =>
   severity === 'critical' ? 'bad' : severity === 'warning' ? 'warn' : 'plain';
 
 export const stateOfAlarm = ({ state, shadow }: Alarm) => (shadow ? `${state}, on trial` : state);
+
+/** `rules/new` by itself is the form for a new rule. */
+export const ruleLink = (name: string) => to(['rules', name], { existing: name === 'new' });
+
+const needsAttention = ({ state, shadow }: Alarm) => !shadow && (state === 'active' || state === 'latched');
+
+/** By severity; within one, unacknowledged alarms first, then the newest. */
+export const byUrgency = (a: Alarm, b: Alarm) =>
+  SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity) ||
+  Number(needsAttention(b)) - Number(needsAttention(a)) ||
+  Date.parse(b.since) - Date.parse(a.since);
 
 const STATES = [
   ['', 'open'],
@@ -29,12 +41,8 @@ const STATES = [
   ['latched', 'latched'],
   ['cleared', 'over'],
 ] as const;
-const SEVERITIES = [
-  ['', 'any'],
-  ['critical', 'critical'],
-  ['warning', 'warning'],
-  ['info', 'info'],
-] as const;
+const SEVERITY_CHOICES = [['', 'any'] as const, ...SEVERITIES.map((severity) => [severity, severity] as const)];
+const PAGE = 200;
 const SPAN = '-30d';
 
 export function Alarms() {
@@ -44,7 +52,7 @@ export function Alarms() {
   const isOver = state === 'cleared';
   const asked: Asked = {
     path: '/api/v1/alarms',
-    query: { state, severity, where, limit: 200, from: isOver ? SPAN : '' },
+    query: { state, severity, where, limit: PAGE, from: isOver ? SPAN : '' },
   };
   const command = [
     isOver ? `holdfast alarm history --from ${SPAN}` : 'holdfast alarm list',
@@ -53,6 +61,8 @@ export function Alarms() {
     where && `--where ${word(where)}`,
   ];
   const alarms = usePages<Alarm>(asked, isOver ? undefined : 5_000);
+  // Longer lists keep the API's order, so that rows do not move while further pages load.
+  const isRanked = !isOver && !alarms.more && alarms.rows.length <= PAGE;
   return (
     <View
       title="Alarms"
@@ -64,14 +74,17 @@ export function Alarms() {
       <Where key={where} value={where} set={setWhere} />
       <p className="bar">
         <Choice label="State" value={state} among={STATES} set={setState} />
-        <Choice label="Severity" value={severity} among={SEVERITIES} set={setSeverity} />
+        <Choice label="Severity" value={severity} among={SEVERITY_CHOICES} set={setSeverity} />
         <button type="button" onClick={alarms.again}>
-          Look again
+          Refresh
         </button>
       </p>
-      {!alarms.isLoading || alarms.rows.length > 0 ? (
-        <AlarmTable rows={alarms.rows} more={alarms.more} empty={isOver ? 'None in the last 30 days.' : 'No alarm is open.'} />
-      ) : null}
+      {alarms.more && <Empty>Ordered by device. Choose a severity to see all of its alarms first.</Empty>}
+      <AlarmTable
+        rows={isRanked ? alarms.rows.toSorted(byUrgency) : alarms.rows}
+        more={alarms.more}
+        empty={emptyText(alarms, isOver ? 'None in the last 30 days.' : state || severity || where ? 'No open alarm matches.' : 'No alarm is open.')}
+      />
       <Deliveries />
     </View>
   );
@@ -132,7 +145,7 @@ export function AlarmView({ id }: { id: string }) {
           <Facts
             facts={[
               ['Severity', alarm.severity],
-              ['Rule', <a key="rule" href={to(['rules', alarm.rule])}>{alarm.rule}</a>],
+              ['Rule', <a key="rule" href={ruleLink(alarm.rule)}>{alarm.rule}</a>],
               ['Where', alarm.group ?? <a key="device" href={to(['devices', alarm.device])}>{alarm.device}</a>],
               ['Since', <Ago key="since" at={alarm.since} />],
               ...Object.entries(alarm.values).map(([name, value]): [string, string] => [name, short(value)]),
@@ -164,7 +177,7 @@ export function AlarmView({ id }: { id: string }) {
       )}
       {doing && (
         <FormDialog
-          title={doing === 'acknowledge' ? 'Say that you have seen it' : 'Nobody hears of it for a while'}
+          title={doing === 'acknowledge' ? 'Acknowledge the alarm' : 'Snooze its notifications'}
           doing={doing === 'acknowledge' ? 'Acknowledge' : 'Snooze'}
           close={close}
           work={(data) => {
@@ -208,13 +221,18 @@ function Deliveries() {
           { title: 'Since', cell: ({ since }) => <Ago at={since} /> },
           { title: 'Why', cell: ({ reason }) => reason },
           {
-            title: 'Do',
+            title: 'Actions',
             cell: (delivery) =>
               may('twins:write') &&
               delivery.state === 'dead' && (
                 <>
                   <Action work={() => ask({ method: 'POST', path: `${path(delivery)}/replay` }).then(again)}>Send again</Action>{' '}
-                  <Action work={() => ask({ method: 'DELETE', path: path(delivery) }).then(again)}>Drop</Action>
+                  <Action
+                    work={() => ask({ method: 'DELETE', path: path(delivery) }).then(again)}
+                    sure={`The notification about ${delivery.rule} at ${delivery.device} is never sent to ${delivery.to}.`}
+                  >
+                    Drop
+                  </Action>
                 </>
               ),
           },

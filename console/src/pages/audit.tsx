@@ -63,8 +63,8 @@ export function AuditTable({ query }: { query: Query }) {
             { title: 'When', cell: ({ at }) => moment(at) },
             { title: 'Who', cell: who },
             { title: 'What', cell: ({ kind, what, count }) => `${kind}: ${what}${count > 1 ? ` (${count} times)` : ''}` },
-            { title: 'Of', cell: ({ object }) => object },
-            { title: 'Became', cell: ({ after }) => after && <code>{JSON.stringify(after)}</code> },
+            { title: 'Target', cell: ({ object }) => object },
+            { title: 'Change', cell: ({ after }) => after && <code>{JSON.stringify(after)}</code> },
             { title: 'From', cell: ({ from }) => from },
           ]}
         />

@@ -78,7 +78,7 @@ function NodeCard({ node, cluster, again }: { node: Node; cluster: Known; again:
           node.state === 'up' && (
             <Action
               work={() => set('drain')}
-              sure={`Node ${node.id} gives its shards and devices to the others, for work on its machine. Undrain brings them back.`}
+              sure={`Node ${node.id} hands the ${plural(node.leads, 'shard')} that it leads and all its devices to the other nodes. Undrain reverses this.`}
             >
               Drain<span className="unseen"> node {node.id}</span>
             </Action>
@@ -124,8 +124,8 @@ function Matrix({ cluster: { shards, nodes, catalog } }: { cluster: Known }) {
 function place({ leader, voters, learners, lag }: Shard, node: number) {
   const behind = lag.find(([id]) => id === node)?.[1] ?? 0;
   const note = behind > 0 ? `, ${count(behind)} behind` : '';
-  if (leader === node) return <strong>leads</strong>;
-  if (voters.includes(node)) return `follows${note}`;
-  if (learners.includes(node)) return `gets it${note}`;
+  if (leader === node) return <strong>leader</strong>;
+  if (voters.includes(node)) return `follower${note}`;
+  if (learners.includes(node)) return `learner${note}`;
   return <span className="dim">–</span>;
 }

@@ -4,11 +4,11 @@ import { useMemo, useState } from 'react';
 
 import type { Asked } from '../api/ask';
 import { word } from '../api/ask';
-import { useAsk } from '../api/hooks';
+import { useAsk, useDraft } from '../api/hooks';
 import { usePages } from '../api/pages';
 import type { JsonObject } from '../api/types';
 import { count, plural, short } from '../format';
-import { to, useWord } from '../route';
+import { joinList, to, useWord } from '../route';
 import { useMay } from '../session';
 import { Badge, Code, Empty, Names, Trouble, View } from '../ui/basics';
 import type { Column } from '../ui/table';
@@ -30,7 +30,11 @@ export function Devices() {
   const [where, setWhere] = useWord('where');
   const [shown, setShown] = useWord('show');
   const [by, setBy] = useWord('by');
-  const [chosen, setChosen] = useState<ReadonlySet<string>>(new Set());
+  const draft = useDraft(where);
+  // A selection ends with its filter: it must not hold devices that the list no longer shows.
+  const [selection, setSelection] = useState({ where, ids: new Set<string>() });
+  if (selection.where !== where) setSelection({ where, ids: new Set() });
+  const chosen = selection.ids;
   const may = useMay();
   const more = shown.split(',').map((path) => path.trim());
   const extra = more.filter((path) => path && !ALWAYS.includes(path) && path !== 'id');
@@ -44,7 +48,7 @@ export function Devices() {
   const choose = (id: string) => {
     const next = new Set(chosen);
     if (!next.delete(id)) next.add(id);
-    setChosen(next);
+    setSelection({ where, ids: next });
   };
   const columns: Column<Row>[] = [
     {
@@ -60,7 +64,7 @@ export function Devices() {
     },
     {
       title: 'Connection',
-      cell: ({ connected }) => <Badge tone={connected ? 'good' : 'plain'}>{connected ? 'connected' : 'away'}</Badge>,
+      cell: ({ connected }) => <Badge tone={connected ? 'good' : 'plain'}>{connected ? 'connected' : 'offline'}</Badge>,
     },
     { title: 'Status', cell: ({ status }) => (status === 'disabled' ? <Badge tone="warn">disabled</Badge> : 'enabled') },
     { title: 'Model', cell: ({ model }) => short(model) },
@@ -68,12 +72,12 @@ export function Devices() {
   ];
   return (
     <View title="Devices" asked={asked} command={command.filter(Boolean).join(' ')}>
-      <Where key={where} value={where} set={setWhere} />
+      <Where key={where} value={where} set={setWhere} draft={draft} />
       <div className="bar">
         <Names label="Show" hint="tags.site, reported.fw" value={shown} set={setShown} />
         <Names label="Count by" hint="tags.site" value={by} set={setBy} />
       </div>
-      <Counts where={where} by={by} set={setWhere} chosen={chosen} isDue={!devices.isLoading} />
+      <Counts where={where} by={by} set={setWhere} chosen={chosen} isApplied={draft[0].trim() === where.trim()} isDue={!devices.isLoading} />
       <Trouble problem={devices.problem} />
       {(devices.rows.length > 0 || !(devices.isLoading || devices.problem)) && (
         <Table
@@ -82,7 +86,7 @@ export function Devices() {
           rows={devices.rows}
           id={({ id }) => id}
           more={devices.more}
-          empty={<Code text={where ? 'No device is like that.' : NOBODY} />}
+          empty={<Code text={where ? 'No device matches.' : NOBODY} />}
         />
       )}
     </View>
@@ -100,11 +104,13 @@ interface CountsProps {
   by: string;
   set: (where: string) => void;
   chosen: ReadonlySet<string>;
+  /** False while the filter field holds other text than `where`. */
+  isApplied: boolean;
   /** A count reads every device, and the first rows would wait behind it. */
   isDue: boolean;
 }
 
-function Counts({ where, by, set, chosen, isDue }: CountsProps) {
+function Counts({ where, by, set, chosen, isApplied, isDue }: CountsProps) {
   const [hasBegun, setBegun] = useState(false);
   if (isDue && !hasBegun) setBegun(true);
   const may = useMay();
@@ -118,13 +124,13 @@ function Counts({ where, by, set, chosen, isDue }: CountsProps) {
   if (counted.problem) return by ? <Trouble problem={counted.problem} /> : null;
   if (!counted.body) return <p className="bar count dim">Counting …</p>;
   const all = counted.body.count;
-  const some = chosen.size > 0 ? { devices: [...chosen].join(',') } : { where };
+  const some = chosen.size > 0 ? { devices: joinList(chosen) } : { where: where || 'TRUE' };
   return (
     <>
       <p className="bar count">
         <strong>{plural(all, 'device')}</strong>
         {chosen.size > NAMED_MAX && <>More than {NAMED_MAX} are chosen: for a job, find them by an expression.</>}
-        {may('twins:write') && all > 0 && chosen.size <= NAMED_MAX && (
+        {may('twins:write') && isApplied && all > 0 && chosen.size <= NAMED_MAX && (
           <a className="button" href={to(['jobs', 'new'], some)}>
             {chosen.size > 0 ? `Job for the ${count(chosen.size)} chosen` : 'Job for all of them'}
           </a>

@@ -1,78 +1,98 @@
-/** Is something wrong, since when, and what is to be done? */
+/** The home page: cluster problems, open alarms by severity, and jobs that need attention. */
 
-import { useMemo } from 'react';
-
-import { useAsk } from '../api/hooks';
-import type { Alarm, Backups, Cluster, Job, NodeHistory, Page } from '../api/types';
+import type { OpenAlarms } from '../api/counts';
+import { openAlarms } from '../api/counts';
+import type { Told } from '../api/hooks';
+import { useAsk, usePoll } from '../api/hooks';
+import type { Backups, Cluster, Job, Page } from '../api/types';
 import { count, moment, plural, span } from '../format';
-import { to } from '../route';
-import { useMay } from '../session';
-import { Ago, Badge, Code, Empty, Panel, View } from '../ui/basics';
-import { Chart } from '../ui/chart';
-import { severityTone, stateOfAlarm } from './alarms';
+import { tenant, to } from '../route';
+import { useMay, useSession } from '../session';
+import { Ago, Badge, Code, Empty, Panel, Trouble, View } from '../ui/basics';
+import { byUrgency, severityTone, stateOfAlarm } from './alarms';
+import { History } from './history';
 
 const OFTEN_MS = 5_000;
 const SELDOM_MS = 15_000;
 const ALARMS_SHOWN = 8;
+/** All that the server retains: an old job may still be paused. */
+const JOBS_MAX = 1_000;
+
+const loadAlarms = async (signal: AbortSignal) => ({ body: await openAlarms(signal) });
 
 export function Home() {
   const may = useMay();
-  return may('cluster:read') ? <ClusterHome /> : <TenantHome />;
-}
-
-function ClusterHome() {
-  const may = useMay();
-  const asked = { path: '/api/v1/cluster' };
-  const cluster = useAsk<Cluster>(asked, OFTEN_MS);
+  // A token of one tenant sees nothing of the nodes.
+  const seesCluster = may('cluster:read');
+  const asked = { path: seesCluster ? '/api/v1/cluster' : '/api/v1/alarms' };
+  const cluster = useAsk<Cluster>(seesCluster ? asked : null, OFTEN_MS);
+  const alarms = usePoll('alarms', loadAlarms, OFTEN_MS);
   return (
-    <View title="Home" asked={asked} command="holdfast cluster status" problem={cluster.problem}>
-      {cluster.body && <Verdict cluster={cluster.body} at={cluster.at} />}
-      <History />
+    <View title="Home" asked={asked} command={seesCluster ? 'holdfast cluster status' : 'holdfast alarm list'} problem={cluster.problem}>
+      <Status cluster={cluster} alarms={alarms} />
       <div className="columns">
-        <OpenAlarms />
+        <AlarmPanel alarms={alarms} />
         <WaitingJobs />
-        {may('backup:read') && <Backup />}
+        {seesCluster && may('backup:read') && <Backup />}
       </div>
+      {seesCluster && <History />}
     </View>
   );
 }
 
-/** Who belongs to a tenant sees its devices, and nothing of the machines below. */
-const TenantHome = () => (
-  <View title="Home" asked={{ path: '/api/v1/alarms' }} command="holdfast alarm list">
-    <div className="columns">
-      <OpenAlarms />
-      <WaitingJobs />
-    </div>
-  </View>
-);
+interface Finding {
+  isCritical: boolean;
+  text: string;
+}
 
-function Verdict({ cluster: { worries, nodes, shards }, at }: { cluster: Cluster; at: number }) {
+const alarmCount = ({ severity, alarms: { length }, isComplete }: OpenAlarms) =>
+  `${isComplete ? '' : 'at least '}${plural(length, `${severity} alarm`)}`;
+
+/** Everything that rules out "all is well", including what could not be determined. Critical findings come first. */
+function findings(cluster: Told<Cluster>, alarms: Told<OpenAlarms[]>): Finding[] {
+  const found: Finding[] = [];
+  const add = (isCritical: boolean, text: string) => found.push({ isCritical, text });
+  for (const open of alarms.body ?? []) {
+    if (open.alarms.length > 0) add(open.severity === 'critical', alarmCount(open));
+    else if (!open.isComplete) add(false, `${open.severity} alarms unknown`);
+  }
+  const worries = cluster.body?.worries ?? [];
   const serious = worries.filter((worry) => worry.serious).length;
+  if (serious > 0) add(true, plural(serious, 'cluster problem'));
+  if (worries.length > serious) add(false, plural(worries.length - serious, 'cluster warning'));
+  if (cluster.problem) add(true, 'cluster status unknown');
+  if (alarms.problem) add(true, 'alarm status unknown');
+  return found.sort((a, b) => Number(b.isCritical) - Number(a.isCritical));
+}
+
+function Status({ cluster, alarms }: { cluster: Told<Cluster>; alarms: Told<OpenAlarms[]> }) {
+  const tenantName = useSession().tenant ?? (tenant() || 'default');
+  const found = findings(cluster, alarms);
+  const isLoading = cluster.isLoading || alarms.isLoading;
+  const tone = found[0]?.isCritical ? 'bad' : found.length > 0 ? 'warn' : isLoading ? 'loading' : 'good';
+  const summary = found.map(({ text }) => text).join(', ');
+  const quiet = isLoading ? 'Loading …' : cluster.body ? 'No cluster problems and no open alarms.' : 'No open alarms.';
+  const { worries = [], nodes = [], shards = [] } = cluster.body ?? {};
   const led = shards.filter((shard) => shard.leader !== null).length;
-  const serving = `${plural(nodes.length, 'node')}, ${led} of ${shards.length} shards served`;
-  const verdict =
-    serious > 0
-      ? `${plural(serious, 'thing')} must be mended.`
-      : worries.length > 0
-        ? `All is served. ${plural(worries.length, 'thing')} to know.`
-        : 'Nothing to worry about.';
   return (
-    <section className={`verdict ${serious > 0 ? 'bad' : worries.length > 0 ? 'warn' : 'good'}`} aria-label="State">
+    <section className={`verdict ${tone}`} aria-label="State">
       <p className="sentence" role="status">
-        {verdict}
+        {summary ? `${summary.charAt(0).toUpperCase()}${summary.slice(1)}.` : quiet}
       </p>
-      <p>{serving}</p>
+      <p>
+        {cluster.body && !cluster.problem && `${plural(nodes.length, 'node')}, ${led} of ${shards.length} shards served. `}
+        Tenant: {tenantName}.
+      </p>
       {worries.length > 0 && (
         <ul className="worries">
           {worries.map((worry) => (
             <li key={worry.what}>
-              <Badge tone={worry.serious ? 'bad' : 'warn'}>{worry.serious ? 'Mend' : 'Know'}</Badge>
+              <Badge tone={worry.serious ? 'bad' : 'warn'}>{worry.serious ? 'Critical' : 'Warning'}</Badge>
               <div>
                 <strong>{worry.what}</strong>
                 {worry.since && (
                   <time dateTime={worry.since} title={moment(worry.since)}>
-                    {` for ${span(at - Date.parse(worry.since))}`}
+                    {` for ${span(cluster.at - Date.parse(worry.since))}`}
                   </time>
                 )}
                 <br />
@@ -86,64 +106,14 @@ function Verdict({ cluster: { worries, nodes, shards }, at }: { cluster: Cluster
   );
 }
 
-const STEP_MS = 10_000;
-
-type Figure = 'connections' | 'messages_per_sec' | 'refused_per_sec' | 'commit_p99_ms';
-
-/** What all nodes say together; each has its own beat, so that times are rounded to a common one. */
-export function together(nodes: NodeHistory[], figure: Figure, join: (a: number, b: number) => number) {
-  const all = new Map<number, number | null>();
-  for (const node of nodes) {
-    node.at.forEach((at, row) => {
-      const step = Math.floor(Date.parse(at) / STEP_MS) * STEP_MS;
-      const [before, value] = [all.get(step) ?? null, node[figure][row] ?? null];
-      all.set(step, before === null ? value : value === null ? before : join(before, value));
-    });
-  }
-  return all;
-}
-
-const sum = (a: number, b: number) => a + b;
-
-function History() {
-  const { body } = useAsk<{ nodes: NodeHistory[] }>({ path: '/api/v1/cluster/history' }, STEP_MS);
-  const drawn = useMemo(() => {
-    const nodes = body?.nodes ?? [];
-    const figures = {
-      connected: together(nodes, 'connections', sum),
-      messages: together(nodes, 'messages_per_sec', sum),
-      refused: together(nodes, 'refused_per_sec', sum),
-      slowest: together(nodes, 'commit_p99_ms', Math.max),
-    };
-    // The last beat is not complete until all nodes have told of it.
-    const at = [...figures.connected.keys()].sort((a, b) => a - b).slice(0, -1);
-    const line = (label: string, values: Map<number, number | null>) => ({
-      label,
-      values: at.map((ms) => values.get(ms) ?? null),
-    });
-    return {
-      at,
-      connected: [line('connected', figures.connected)],
-      messages: [line('stored', figures.messages), line('refused', figures.refused)],
-      slowest: [line('99 of 100 within', figures.slowest)],
-    };
-  }, [body]);
+function AlarmPanel({ alarms: { body, problem } }: { alarms: Told<OpenAlarms[]> }) {
+  const open = (body ?? []).flatMap(({ alarms }) => alarms).sort(byUrgency);
+  const isComplete = body?.every(({ isComplete }) => isComplete);
+  const title = body && !problem ? `Open alarms: ${isComplete ? '' : 'at least '}${count(open.length)}` : 'Open alarms';
   return (
-    <section className="charts" aria-label="The last hour">
-      <Chart title="Devices" unit="devices" at={drawn.at} lines={drawn.connected} />
-      <Chart title="Messages" unit="a second" at={drawn.at} lines={drawn.messages} />
-      <Chart title="Time to store" unit="ms" at={drawn.at} lines={drawn.slowest} />
-    </section>
-  );
-}
-
-function OpenAlarms() {
-  const { body } = useAsk<Page<Alarm>>({ path: '/api/v1/alarms', query: { limit: 100 } }, OFTEN_MS);
-  const open = body?.items ?? [];
-  const all = body?.next ? `${open.length} and more` : count(open.length);
-  return (
-    <Panel title={body ? `Open alarms: ${all}` : 'Open alarms'} beside={<a href={to(['alarms'])}>All</a>}>
-      {body && open.length === 0 && <Empty>No alarm is open.</Empty>}
+    <Panel title={title} beside={<a href={to(['alarms'])}>All</a>}>
+      <Trouble problem={problem} />
+      {isComplete && !problem && open.length === 0 && <Empty>No alarm is open.</Empty>}
       <ul className="plain">
         {open.slice(0, ALARMS_SHOWN).map((alarm) => (
           <li key={alarm.id}>
@@ -153,6 +123,18 @@ function OpenAlarms() {
           </li>
         ))}
       </ul>
+      {open.length > ALARMS_SHOWN && (
+        <p className="bar">
+          {body?.map(
+            (each) =>
+              each.alarms.length > 0 && (
+                <a key={each.severity} href={to(['alarms'], { severity: each.severity })}>
+                  {alarmCount(each)}
+                </a>
+              ),
+          )}
+        </p>
+      )}
     </Panel>
   );
 }
@@ -161,12 +143,13 @@ function OpenAlarms() {
 export const waitsForSomebody = (job: Job) => job.ended_at === null && (job.state === 'paused' || job.state === 'held');
 
 function WaitingJobs() {
-  const { body } = useAsk<Page<Job>>({ path: '/api/v1/jobs', query: { limit: 50 } }, SELDOM_MS);
+  const { body, problem } = useAsk<Page<Job>>({ path: '/api/v1/jobs', query: { limit: JOBS_MAX } }, SELDOM_MS);
   const open = (body?.items ?? []).filter((job) => job.ended_at === null);
   const waiting = open.filter(waitsForSomebody);
   const runs = open.length - waiting.length;
   return (
-    <Panel title={`Jobs that wait for you: ${waiting.length}`} beside={<a href={to(['jobs'])}>All</a>}>
+    <Panel title={body && !problem ? `Paused or held jobs: ${waiting.length}` : 'Paused or held jobs'} beside={<a href={to(['jobs'])}>All</a>}>
+      <Trouble problem={problem} />
       <ul className="plain">
         {waiting.map((job) => (
           <li key={job.id}>
@@ -174,7 +157,7 @@ function WaitingJobs() {
           </li>
         ))}
       </ul>
-      <Empty>{runs > 0 ? `${plural(runs, 'other job')} at work.` : 'No other job is at work.'}</Empty>
+      {body && !problem && <Empty>{runs > 0 ? `${plural(runs, 'job')} running.` : 'No job is running.'}</Empty>}
     </Panel>
   );
 }
@@ -183,13 +166,13 @@ function Backup() {
   const { body, problem } = useAsk<Backups>({ path: '/api/v1/backups' }, SELDOM_MS);
   return (
     <Panel title="Backup" beside={<a href={to(['backups'])}>More</a>}>
-      {problem && <Empty>{problem.kind === 'no-depot' ? 'No backup is made: no depot is set up.' : problem.message}</Empty>}
-      {body && !body.depot && <Empty>No backup is made: no depot is set up.</Empty>}
+      {problem && <Empty>{problem.kind === 'no-depot' ? 'No backup location is configured.' : problem.message}</Empty>}
+      {body && !body.depot && <Empty>No backup location is configured.</Empty>}
       {body?.depot && (
         <p>
           {body.last_passed ? (
             <>
-              Last restored for a trial <Ago at={body.last_passed.at} />.
+              Last successful restore drill <Ago at={body.last_passed.at} />.
             </>
           ) : (
             <Badge tone="warn">Never restored yet</Badge>

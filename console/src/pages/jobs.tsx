@@ -1,26 +1,26 @@
 /** Jobs: one thing for many devices, and what became of it on each. */
 
-import { useState } from 'react';
-
-import type { Asked } from '../api/ask';
 import { ask, word } from '../api/ask';
-import { useAsk, useDo, useSettled } from '../api/hooks';
+import { useAsk } from '../api/hooks';
 import { usePages } from '../api/pages';
 import type { Job, Page, Share } from '../api/types';
 import { count, plural } from '../format';
-import { replace, to, useRoute, useWord } from '../route';
+import { to, useWord } from '../route';
 import { useMay } from '../session';
 import type { Tone } from '../ui/basics';
-import { Action, Ago, Badge, Choice, Facts, Field, Panel, Trouble, View } from '../ui/basics';
-import { Table } from '../ui/table';
-import { Where } from '../ui/where';
-import { asJson } from './device/messages';
+import { Action, Ago, Badge, Facts, Panel, Trouble, View } from '../ui/basics';
+import { emptyText, Table } from '../ui/table';
 
 const STATES = ['done', 'working', 'sent', 'waiting', 'refused', 'failed', 'missed', 'cancelled'];
 const AGAIN = new Set(['refused', 'failed', 'missed', 'cancelled']);
 const TONES: Record<string, Tone> = { running: 'busy', addressing: 'busy', paused: 'warn', held: 'warn', stopped: 'bad' };
 
-const stateBadge = ({ state }: Job) => <Badge tone={TONES[state] ?? 'good'}>{state}</Badge>;
+function stateBadge({ state, counts: { done = 0 }, addressed }: Job) {
+  if (state !== 'ended') return <Badge tone={TONES[state] ?? 'plain'}>{state}</Badge>;
+  if (addressed === 0) return <Badge>ended, no devices</Badge>;
+  if (done === addressed) return <Badge tone="good">ended</Badge>;
+  return <Badge tone={done === 0 ? 'bad' : 'warn'}>ended, {count(addressed - done)} not done</Badge>;
+}
 
 export function Jobs() {
   const asked = { path: '/api/v1/jobs', query: { limit: 100 } };
@@ -51,7 +51,7 @@ export function Jobs() {
             { title: 'State', cell: stateBadge },
             { title: 'Devices', cell: (job) => <States job={job} /> },
             { title: 'Done', cell: ({ counts, addressed }) => `${count(counts.done ?? 0)} of ${count(addressed)}`, isFigure: true },
-            { title: 'Begun', cell: ({ created_at }) => <Ago at={created_at} /> },
+            { title: 'Started', cell: ({ created_at }) => <Ago at={created_at} /> },
           ]}
         />
       )}
@@ -78,13 +78,15 @@ export function JobView({ id }: { id: string }) {
   const path = `/api/v1/jobs/${encodeURIComponent(id)}`;
   const { body: job, problem, again } = useAsk<Job>({ path }, 2_000);
   const steer = (what: string) => ask({ method: 'POST', path: `${path}/${what}` }).then(again);
+  const states = [...AGAIN].filter((each) => job?.counts[each] && (!state || state === each));
+  const retried = plural(states.reduce((sum, each) => sum + (job?.counts[each] ?? 0), 0), 'device');
+  const unfinished = plural(job?.open ?? 0, 'device');
   const retry = async () => {
-    const states = state ? [state] : [...AGAIN].filter((state) => job?.counts[state]);
     const { body } = await ask<Job>({ method: 'POST', path: `${path}/retry`, body: { states } });
     location.hash = to(['jobs', body.id]);
   };
   const isOver = Boolean(job?.ended_at) || job?.state === 'stopped';
-  const canRetry = isOver && job && [...AGAIN].some((each) => job.counts[each] && (!state || state === each));
+  const canRetry = isOver && states.length > 0;
   return (
     <View
       title={job?.name ?? id}
@@ -112,22 +114,34 @@ export function JobView({ id }: { id: string }) {
           {may('twins:write') && (
             <p className="bar">
               {!isOver && job.state !== 'paused' && <Action work={() => steer('pause')}>Pause</Action>}
-              {job.state === 'paused' && <Action work={() => steer('resume')}>Resume</Action>}
-              {job.state === 'held' && <Action work={() => steer('advance')}>Open the next wave</Action>}
+              {job.state === 'paused' && (
+                <Action work={() => steer('resume')} sure={`The job continues on ${unfinished}.`}>
+                  Resume
+                </Action>
+              )}
+              {job.state === 'held' && (
+                <Action work={() => steer('advance')} sure={`The next wave opens now, although its conditions are not met. Waiting: ${plural(job.counts.waiting ?? 0, 'device')}.`}>
+                  Open the next wave
+                </Action>
+              )}
               {!isOver && (
-                <Action className="danger" work={() => steer('stop')} sure="Devices that have not begun are left as they are. A stopped job does not go on.">
+                <Action className="danger" work={() => steer('stop')} sure={`The job is cancelled on ${unfinished}. It cannot be resumed.`}>
                   Stop
                 </Action>
               )}
-              {canRetry && <Action work={retry}>{state ? `Try again the ${state}` : 'Try again what did not work'}</Action>}
+              {canRetry && (
+                <Action work={retry} sure={`A new job repeats this one on ${retried}: ${states.join(', ')}.`}>
+                  Retry
+                </Action>
+              )}
             </p>
           )}
           <Shares id={id} state={state} />
           <Facts
             facts={[
               ['Devices', job.where ?? plural(job.addressed, 'device')],
-              ['Does', <code key="do">{JSON.stringify(job.do)}</code>],
-              ['Begun', <Ago key="at" at={job.created_at} />],
+              ['Operation', <code key="do">{JSON.stringify(job.do)}</code>],
+              ['Started', <Ago key="at" at={job.created_at} />],
               ['By', job.by],
               [job.ended_at ? 'Ended' : 'Ends', <Ago key="until" at={job.ended_at ?? job.until} />],
             ]}
@@ -152,7 +166,7 @@ function Shares({ id, state }: { id: string; state: string }) {
       title={state ? `Devices: ${state}` : 'Devices'}
       beside={
         <button type="button" onClick={shares.again}>
-          Look again
+          Refresh
         </button>
       }
     >
@@ -162,139 +176,15 @@ function Shares({ id, state }: { id: string; state: string }) {
         rows={shares.rows}
         id={({ device }) => device}
         more={shares.more}
-        empty={shares.isLoading ? 'Looking …' : 'None.'}
+        empty={emptyText(shares, 'None.')}
         columns={[
           { title: 'Device', cell: ({ device }) => <a href={to(['devices', device])}>{device}</a> },
           { title: 'State', cell: ({ state }) => state },
-          { title: 'Why', cell: ({ why }) => why },
+          { title: 'Reason', cell: ({ why }) => why },
           { title: 'Since', cell: ({ since }) => <Ago at={since} /> },
-          { title: 'Said', cell: ({ detail }) => detail },
+          { title: 'Response', cell: ({ detail }) => detail },
         ]}
       />
     </Panel>
-  );
-}
-
-const WORKS = [
-  ['desired', 'set desired properties'],
-  ['tags', 'set tags'],
-  ['method', 'call a method'],
-  ['message', 'queue a message'],
-  ['enabled', 'enable'],
-  ['disabled', 'disable'],
-] as const;
-
-type Work = (typeof WORKS)[number][0];
-
-const HINTS: Partial<Record<Work, string>> = {
-  desired: '{"interval": 60}',
-  tags: '{"site": "north"}',
-  method: 'reboot',
-  message: '{"text": "hello"}',
-};
-
-function done(work: Work, text: string): Record<string, unknown> {
-  switch (work) {
-    case 'desired':
-    case 'tags':
-      return { [work]: asJson(text) };
-    case 'method':
-      return { method: { name: text } };
-    case 'message':
-      return { message: { body: asJson(text) } };
-    default:
-      return { status: work };
-  }
-}
-
-/** Without the waves: those stand in a file. */
-function command(where: string, devices: string[], work: Work, text: string): string {
-  const whom = devices.length > 0 ? '--devices FILE' : `--where ${word(where || 'TRUE')}`;
-  const what = work in HINTS ? `--${work} ${word(text.trim() || (HINTS[work] ?? ''))}` : `--status ${work}`;
-  return `holdfast job run ${whom} ${what}`;
-}
-
-interface Rehearsal {
-  addressed: number;
-  unreachable_now: number;
-  sample: string[];
-  unknown: string[];
-}
-
-export function NewJob() {
-  const { query } = useRoute();
-  const [where, setWhere] = useWord('where');
-  const devices = query.get('devices')?.split(',').filter(Boolean) ?? [];
-  const [work, setWork] = useState<Work>('desired');
-  const [text, setText] = useState('');
-  const [name, setName] = useState('');
-  const [isCareful, setCareful] = useState(true);
-  const needsText = work in HINTS;
-  const whom = devices.length > 0 ? { devices } : { where: where || 'TRUE' };
-  const job = (text: string) => ({
-    name: name || (WORKS.find(([each]) => each === work)?.[1] ?? work),
-    ...whom,
-    do: done(work, text),
-    ...(isCareful && {
-      waves: [{ share: '1%', min: 10 }, { share: '100%' }],
-      next: { done: '95%' },
-      stop: { bad: '3%', at_least: 5 },
-    }),
-  });
-  const asked: Asked = { method: 'POST', path: '/api/v1/jobs', body: job(text) };
-  const settled = useSettled(text);
-  const isReady = !needsText || text.trim() !== '';
-  const rehearsal = useAsk<Rehearsal>(
-    isReady && settled.trim() === text.trim() ? { ...asked, body: { ...job(settled), name: 'trial' }, query: { dry_run: true } } : null,
-  );
-  const begin = useDo(async () => {
-    const { body } = await ask<Job>(asked);
-    replace(to(['jobs', body.id]));
-  });
-  return (
-    <View title="New job" asked={asked} command={command(where, devices, work, text)}>
-      {devices.length > 0 ? (
-        <p>
-          For {plural(devices.length, 'device')}: {devices.slice(0, 10).join(', ')}
-          {devices.length > 10 && ' …'}
-        </p>
-      ) : (
-        <Where key={where} value={where} set={setWhere} />
-      )}
-      <form
-        className="stack"
-        onSubmit={(event) => {
-          event.preventDefault();
-          void begin.run();
-        }}
-      >
-        <Choice label="What is done" value={work} among={WORKS} set={(value) => setWork(value as Work)} />
-        {needsText && (
-          <Field label={work === 'method' ? 'Method' : 'What'} hint={`For example ${HINTS[work] ?? ''}`}>
-            <textarea rows={work === 'method' ? 1 : 4} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} required />
-          </Field>
-        )}
-        <Field label="Name" hint="By which you will find it">
-          <input value={name} onChange={(event) => setName(event.target.value)} />
-        </Field>
-        <label>
-          <input type="checkbox" checked={isCareful} onChange={(event) => setCareful(event.target.checked)} /> On 1 % of the
-          devices first, and stop if more than 3 % fail
-        </label>
-        {rehearsal.body && !rehearsal.problem && (
-          <p role="status">
-            <strong>{plural(rehearsal.body.addressed, 'device')}</strong>, {count(rehearsal.body.unreachable_now)} of them away
-            now: {rehearsal.body.sample.slice(0, 5).join(', ')}
-            {rehearsal.body.addressed > 5 && ' …'}
-          </p>
-        )}
-        <Trouble problem={begin.problem ?? rehearsal.problem} />
-        <footer>
-          <button className="main" disabled={begin.isBusy || !isReady || rehearsal.body?.addressed === 0}>
-            Begin
-          </button>
-        </footer>
-      </form>
-    </View>
   );
 }

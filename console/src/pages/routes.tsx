@@ -5,6 +5,7 @@ import { useState } from 'react';
 import { ask, word } from '../api/ask';
 import { useAsk } from '../api/hooks';
 import type { DeadLetter, DeadLetterPage, Page, RouteStatus } from '../api/types';
+import { plural } from '../format';
 import { to, useWord } from '../route';
 import { useMay } from '../session';
 import { Action, Ago, Badge, Dialog, Facts, Panel, Trouble, View } from '../ui/basics';
@@ -16,6 +17,7 @@ const figure = (value: number | null) => value?.toLocaleString() ?? 'unknown';
 
 function State({ route }: { route: RouteStatus }) {
   if (route.last_error) return <Badge tone="bad">down</Badge>;
+  if (route.behind === null || route.dead_letters === null) return <Badge>unknown</Badge>;
   return route.dead_letters ? <Badge tone="warn">dead letters</Badge> : <Badge tone="good">ok</Badge>;
 }
 
@@ -79,20 +81,23 @@ function DeadLetters({ path }: { path: string }) {
   const [after, setAfter] = useWord('after');
   const [shown, setShown] = useState('');
   const { body, problem, again } = useAsk<DeadLetterPage>({ path, query: { after } }, REFRESH_MS);
-  const actions = (target: string, suffix: string, question: string) => (
+  const actions = (target: string, suffix: string, question: string, replayQuestion?: string) => (
     <>
-      <Action work={() => ask({ method: 'POST', path: `${target}/replay` }).then(again)}>Replay{suffix}</Action>{' '}
+      <Action work={() => ask({ method: 'POST', path: `${target}/replay` }).then(again)} sure={replayQuestion}>
+        Replay{suffix}
+      </Action>{' '}
       <Action work={() => ask({ method: 'DELETE', path: target }).then(again)} sure={question}>
         Purge{suffix}
       </Action>
     </>
   );
   const rowActions = ({ id }: DeadLetter) => actions(`${path}/${id}`, '', `Remove ${id} without delivering it?`);
+  const total = plural(body?.total ?? 0, 'dead letter');
   const hasAny = body !== undefined && body.total + body.dropped > 0;
   return (
     <Panel
       title="Dead letters"
-      beside={mayChange && hasAny && actions(path, ' all', 'Remove all dead letters of this route without delivering them?')}
+      beside={mayChange && hasAny && actions(path, ' all', `Remove ${total} of this route without delivery?`, `Send ${total} to the destination again?`)}
     >
       <Trouble problem={problem} />
       {body && (

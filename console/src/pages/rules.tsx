@@ -4,14 +4,17 @@ import { parse, stringify } from 'smol-toml';
 import { useMemo, useState } from 'react';
 
 import type { Asked } from '../api/ask';
-import { ask, word } from '../api/ask';
+import { ask, part, Problem, word } from '../api/ask';
+import { countDevices } from '../api/counts';
 import { useAsk, useDo, useSettled } from '../api/hooks';
+import { isObject, parseDocument } from '../api/json';
 import type { Page, Rule, Trial } from '../api/types';
 import { moment, plural, short } from '../format';
 import { replace, to, useWord } from '../route';
 import { useMay } from '../session';
-import { Action, Ago, Badge, Choice, Empty, Field, Panel, Trouble, View } from '../ui/basics';
-import { severityTone } from './alarms';
+import type { Confirmation } from '../ui/basics';
+import { Action, Ago, Badge, Choice, ConfirmDialog, Empty, Field, Panel, Trouble, View } from '../ui/basics';
+import { ruleLink, severityTone } from './alarms';
 import { Table } from '../ui/table';
 
 const EXAMPLE = `about    = "A pump is too hot for ten minutes"
@@ -46,9 +49,9 @@ export function Rules() {
           label="Rules"
           rows={body.items}
           id={({ name }) => name}
-          empty="Nothing is watched for yet."
+          empty="There are no rules."
           columns={[
-            { title: 'Rule', cell: ({ name }) => <a href={to(['rules', name])}>{name}</a> },
+            { title: 'Rule', cell: ({ name }) => <a href={ruleLink(name)}>{name}</a> },
             {
               title: 'Severity',
               cell: ({ severity = 'warning' }) => <Badge tone={severityTone(severity)}>{severity}</Badge>,
@@ -71,20 +74,37 @@ const FIRST = ['about', 'on', 'where', 'per', 'raise', 'clear', 'silent', 'hold'
 function said(rule: Rule): string {
   const place = (name: string) => (FIRST.includes(name) ? FIRST.indexOf(name) : FIRST.length);
   const says = Object.entries(rule).filter(([name, value]) => !TOLD.has(name) && value !== null);
-  return stringify(Object.fromEntries(says.sort(([a], [b]) => place(a) - place(b))));
+  const ordered = Object.fromEntries(says.sort(([a], [b]) => place(a) - place(b)));
+  return fitsToml(ordered) ? stringify(ordered) : JSON.stringify(ordered, null, 2);
+}
+
+/** TOML has no null, which deletes a twin property, and no numbers of arbitrary length. */
+function fitsToml(value: unknown): boolean {
+  if (value === null || JSON.isRawJSON(value)) return false;
+  return typeof value !== 'object' || Object.values(value).every(fitsToml);
+}
+
+/** Integers are parsed as `bigint`, so every `number` was written as a float. */
+function exactNumber(_: string, value: unknown): unknown {
+  if (typeof value === 'bigint') return JSON.rawJSON(String(value));
+  if (typeof value !== 'number') return value;
+  if (!Number.isFinite(value)) throw new Error(`${value} is not a valid number in a rule`);
+  return Number.isSafeInteger(value) ? JSON.rawJSON(value.toFixed(1)) : value;
 }
 
 /** TOML as in files, or JSON as in programs. */
 export function read(text: string): { rule?: Record<string, unknown>; mistake?: string } {
   try {
-    return { rule: (text.trimStart().startsWith('{') ? JSON.parse(text) : parse(text)) as Record<string, unknown> };
+    const json = text.trimStart().startsWith('{') ? text : JSON.stringify(parse(text, { integersAsBigInt: true }), exactNumber);
+    return { rule: parseDocument(json) as Record<string, unknown> };
   } catch (error) {
     return { mistake: error instanceof Error ? error.message : String(error) };
   }
 }
 
 export function RuleView({ name }: { name: string }) {
-  const isNew = name === NEW;
+  const [existing] = useWord('existing');
+  const isNew = name === NEW && !existing;
   const asked = { path: `/api/v1/rules/${encodeURIComponent(name)}` };
   const known = useAsk<Rule>(isNew ? null : asked);
   if (!isNew && !known.body) {
@@ -94,7 +114,7 @@ export function RuleView({ name }: { name: string }) {
       </View>
     );
   }
-  return <Editor name={isNew ? '' : name} rule={known.body} again={known.again} />;
+  return <Editor key={existing} name={isNew ? '' : name} rule={known.body} etag={known.etag} again={known.again} />;
 }
 
 const SPANS = [
@@ -103,20 +123,61 @@ const SPANS = [
   ['-7d', 'the last week'],
 ] as const;
 
-function Editor({ name, rule, again }: { name: string; rule: Rule | undefined; again: () => void }) {
+/** Actions that only send notifications. Every other action changes devices. */
+const NOTIFYING = ['email', 'webhook', 'mqtt', 'kafka'];
+
+/** The confirmation for a live rule that acts on devices; `undefined` if it needs none. */
+async function impact({ then, after, where, mode = 'live' }: Record<string, unknown>): Promise<string | undefined> {
+  const acting = [then, after].flat().filter((action) => isObject(action) && !NOTIFYING.some((kind) => kind in action));
+  if (mode !== 'live' || acting.length === 0) return undefined;
+  // A condition on messages is not a device query; any device can match it.
+  const devices = await countDevices(typeof where === 'string' ? where : undefined).catch(() => countDevices());
+  return `This rule applies to up to ${plural(devices, 'device')}. Its alarms run these actions: ${JSON.stringify(acting)}`;
+}
+
+interface EditorProps {
+  name: string;
+  rule: Rule | undefined;
+  etag: string | undefined;
+  again: () => void;
+}
+
+function Editor({ name, rule, etag, again }: EditorProps) {
   const may = useMay();
   const [called, setCalled] = useState(name);
   const [text, setText] = useState(rule ? said(rule) : EXAMPLE);
   const given = useMemo(() => read(text), [text]);
   const settled = useSettled(text);
   const tried = useMemo(() => read(settled).rule, [settled]);
-  const path = `/api/v1/rules/${encodeURIComponent(called)}`;
-  const asked: Asked = rule ? { path } : { method: 'PUT', path, body: given.rule };
-  const save = useDo(async () => {
-    await ask({ method: 'PUT', path, body: given.rule });
+  // The version that the text is based on.
+  const [base, setBase] = useState(etag);
+  const [savedText, setSavedText] = useState<string>();
+  const [confirmation, setConfirmation] = useState<Confirmation>();
+  const path = `/api/v1/rules/${part(called)}`;
+  const put: Asked = { method: 'PUT', path, body: given.rule, headers: rule ? { 'If-Match': base ?? '*' } : { 'If-None-Match': '*' } };
+  const asked = rule ? { path } : put;
+  const label = name ? 'Save' : 'Create rule';
+  const conflict = name
+    ? `Not saved: ${name} was changed or deleted after this page was loaded. Copy your text and reload the page.`
+    : `A rule named ${called} already exists. Choose another name, or edit that rule.`;
+  const write = async () => {
+    const saved = await ask(put).catch((error: unknown) => {
+      throw error instanceof Problem && error.status === 412 ? new Problem(412, error.kind, conflict) : error;
+    });
+    setBase(saved.etag);
+    setSavedText(text);
     if (name) again();
-    else replace(to(['rules', called]));
+    else replace(ruleLink(called));
+  };
+  const save = useDo(async () => {
+    const warning = await impact(given.rule ?? {});
+    if (warning) setConfirmation({ label, text: warning, work: write });
+    else await write();
   });
+  const removal = async () => {
+    const { watch } = (await ask<Rule>({ path })).body;
+    return `Deleting ${name} ends its ${plural(watch?.open_alarms ?? 0, 'open alarm')}.`;
+  };
   const remove = async () => {
     await ask({ method: 'DELETE', path });
     replace(to(['rules']));
@@ -146,21 +207,23 @@ function Editor({ name, rule, again }: { name: string; rule: Rule | undefined; a
           </Field>
           {given.mistake && <p className="trouble">{given.mistake}</p>}
           <Trouble problem={save.problem} />
+          {savedText === text && <p role="status">Saved.</p>}
           {may('twins:write') && (
             <footer>
               {name && (
-                <Action className="danger" work={remove} sure={`Its open alarms end with ${name}.`}>
+                <Action className="danger" work={remove} sure={removal}>
                   Delete
                 </Action>
               )}
               <button className="main" disabled={save.isBusy || !given.rule}>
-                {name ? 'Save' : 'Watch for it'}
+                {label}
               </button>
             </footer>
           )}
         </form>
         <Try rule={tried} name={name || 'trial'} />
       </div>
+      {confirmation && <ConfirmDialog {...confirmation} close={() => setConfirmation(undefined)} />}
     </View>
   );
 }
@@ -185,7 +248,7 @@ function Try({ rule, name }: { rule: Record<string, unknown> | undefined; name: 
   const { body: trial, problem, isLoading } = useAsk<Trial>(asked);
   return (
     <Panel title="What it would have found" beside={<Choice label="In" value={from} among={SPANS} set={setFrom} />}>
-      {isLoading && <Empty>Looking …</Empty>}
+      {isLoading && <Empty>Loading …</Empty>}
       <Trouble problem={problem} />
       {trial && !problem && (
         <>

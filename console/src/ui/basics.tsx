@@ -150,46 +150,52 @@ export const Secrets = ({ secrets }: { secrets: [name: string, text: string | nu
 interface ActionProps {
   children: ReactNode;
   work: () => Promise<unknown>;
-  /** Asked first, where it cannot be taken back. */
-  sure?: string;
+  /** The text of a confirmation. A function can query a current count first. */
+  sure?: string | (() => Promise<string>);
   className?: string;
 }
 
-/** A button that does something, and says so if it did not work. */
+/** A button that performs an action and shows its error. */
 export function Action({ children, work, sure, className }: ActionProps) {
-  const { isBusy, problem, run, forget } = useDo(work);
-  const [isAsking, setAsking] = useState(false);
-  const act = () => void run().then((isDone) => isDone && setAsking(false));
-  const close = () => {
-    forget();
-    setAsking(false);
-  };
+  const [confirmation, setConfirmation] = useState<Pick<Confirmation, 'text' | 'work'>>();
+  const { isBusy, problem, run } = useDo(async () => {
+    if (typeof sure === 'function') setConfirmation({ text: await sure(), work });
+    else await work();
+  });
+  const click = () => (typeof sure === 'string' ? setConfirmation({ text: sure, work }) : void run());
   return (
     <>
-      <button
-        type="button"
-        className={className}
-        disabled={isBusy}
-        onClick={() => (sure ? setAsking(true) : act())}
-      >
+      <button type="button" className={className} disabled={isBusy} onClick={click}>
         {children}
       </button>
-      {isAsking && (
-        <Dialog title={children} close={close}>
-          <p>{sure}</p>
-          <Trouble problem={problem} />
-          <footer>
-            <button type="button" onClick={close}>
-              Cancel
-            </button>
-            <button type="button" className="main" disabled={isBusy} onClick={act}>
-              {children}
-            </button>
-          </footer>
-        </Dialog>
-      )}
-      {!isAsking && <Trouble problem={problem} />}
+      {confirmation && <ConfirmDialog label={children} {...confirmation} close={() => setConfirmation(undefined)} />}
+      <Trouble problem={problem} />
     </>
+  );
+}
+
+/** Text and work are captured together, so that the dialog does what it says even if the page changes behind it. */
+export interface Confirmation {
+  label: ReactNode;
+  text: ReactNode;
+  work: () => Promise<unknown>;
+}
+
+export function ConfirmDialog({ label, text, work, close }: Confirmation & { close: () => void }) {
+  const { isBusy, problem, run } = useDo(work);
+  return (
+    <Dialog title={label} close={close}>
+      <p>{text}</p>
+      <Trouble problem={problem} />
+      <footer>
+        <button type="button" onClick={close}>
+          Cancel
+        </button>
+        <button type="button" className="main" disabled={isBusy} onClick={() => void run().then((isDone) => isDone && close())}>
+          {label}
+        </button>
+      </footer>
+    </Dialog>
   );
 }
 

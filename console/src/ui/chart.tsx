@@ -7,7 +7,7 @@ import { useEffect, useId, useMemo, useRef, useState, useSyncExternalStore } fro
 import type { AlignedData, Band, Options } from 'uplot';
 import UPlot from 'uplot';
 
-import { clock, moment, number } from '../format';
+import { clock, moment, number, precise, ticks } from '../format';
 import { Empty } from './basics';
 
 export interface Line {
@@ -61,6 +61,9 @@ function label(secs: number, from: number, to: number): string {
   return to - from > 600 ? text.slice(11, 16) : text.slice(11);
 }
 
+/** The library passes no labels before the first layout. */
+const axisWidth = (labels: string[] | null) => Math.max(48, ...(labels ?? []).map(({ length }) => 12 + 6.5 * length));
+
 /** With its day, unless that is today. */
 const when = (ms: number) => (new Date(ms).toDateString() === new Date().toDateString() ? clock(ms) : moment(ms));
 
@@ -113,7 +116,7 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
         x: { range: (_, min, max) => (latest.current.data[0].length > 1 ? [min, max] : [min - ALONE_SECS, min + ALONE_SECS]) },
         y: isClose ? {} : { range: (_, min, max) => [Math.min(0, min), max > 0 ? max * 1.1 : 1] },
       },
-      axes: [{ ...axis, size: 26, values: (_, splits) => splits.map((secs) => label(secs, splits[0] ?? 0, splits.at(-1) ?? 0)) }, { ...axis, size: 48, values: (_, splits) => splits.map(number) }],
+      axes: [{ ...axis, size: 26, values: (_, splits) => splits.map((secs) => label(secs, splits[0] ?? 0, splits.at(-1) ?? 0)) }, { ...axis, size: (_, labels) => axisWidth(labels), values: (_, splits) => ticks(splits) }],
       hooks: { setCursor: [({ cursor }) => setChosen(cursor.idx ?? null)] },
     };
     const made = new UPlot(options, latest.current.data, current);
@@ -131,7 +134,7 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
   const shown = chosen !== null && chosen <= last ? chosen : last;
   const said = (line: Line, at: number) => {
     const value = line.values[at];
-    return `${line.label}: ${value === null || value === undefined ? '–' : `${number(value)} ${unit}`}`;
+    return `${line.label}: ${value === null || value === undefined ? '–' : `${(isClose ? precise : number)(value)} ${unit}`}`;
   };
   const move = (event: KeyboardEvent) => {
     const steps: Record<string, number> = { ArrowLeft: -1, ArrowRight: 1, Home: -last, End: last };
@@ -168,12 +171,12 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
         aria-valuetext={`${when(at[shown] ?? 0)}, ${lines.map((line) => said(line, shown)).join(', ')}`}
         onKeyDown={move}
       />
-      {isTable && <Points title={title} unit={unit} at={at} lines={lines} />}
+      {isTable && <Points title={title} unit={unit} at={at} lines={lines} isClose={isClose} />}
     </figure>
   );
 }
 
-const Points = ({ title, unit, at, lines }: Props) => (
+const Points = ({ title, unit, at, lines, isClose }: Props) => (
   <div className="table" tabIndex={0} role="region" aria-label={title}>
     <table>
       <thead>
@@ -193,7 +196,7 @@ const Points = ({ title, unit, at, lines }: Props) => (
               <td>{when(ms)}</td>
               {lines.map(({ label, values }) => (
                 <td key={label} className="figure">
-                  {values[row] === null || values[row] === undefined ? '–' : number(values[row])}
+                  {values[row] === null || values[row] === undefined ? '–' : (isClose ? precise : number)(values[row])}
                 </td>
               ))}
             </tr>

@@ -26,6 +26,10 @@ interface Props<T> {
   isProse?: boolean;
 }
 
+/** The text for a list without rows: `none` only if the last request succeeded. */
+export const emptyText = ({ problem, isLoading }: { problem?: unknown; isLoading: boolean }, none: string) =>
+  problem ? 'Unknown: the request failed.' : isLoading ? 'Loading …' : none;
+
 /** As the style sheet has it. */
 const ROW_PX = 38;
 /** Rows drawn beyond both ends of what is in sight. */
@@ -41,7 +45,8 @@ export function Table<T>({ label, columns, rows, id, empty, more, isProse = fals
     if (top !== sight.top || clientHeight !== sight.height) setSight({ top, height: clientHeight });
     if (scrollHeight - scrollTop < 2 * clientHeight) more?.();
   };
-  if (rows.length === 0) return <Empty>{empty}</Empty>;
+  // An empty page with a cursor does not mean that there are no rows.
+  if (rows.length === 0 && !more) return <Empty>{empty}</Empty>;
   const isAll = isProse || rows.length <= ALL_MAX;
   const first = isAll ? 0 : Math.max(0, sight.top / ROW_PX - SPARE);
   const last = isAll ? rows.length : Math.min(rows.length, (sight.top + sight.height) / ROW_PX + SPARE);

@@ -4,12 +4,19 @@ import type { KeyboardEvent } from 'react';
 import { useId, useRef, useState } from 'react';
 
 import { ask } from '../api/ask';
+import type { Draft } from '../api/hooks';
+import { useDraft } from '../api/hooks';
+import { isObject } from '../api/json';
 import type { Json, JsonObject, Page } from '../api/types';
 import { tenant } from '../route';
 
 interface Props {
   value: string;
   set: (value: string) => void;
+  /** For a page that needs the text before it is submitted. */
+  draft?: Draft;
+  /** The page uses the text as it is typed: there is nothing to submit. */
+  isLive?: boolean;
 }
 
 interface Offer {
@@ -31,7 +38,7 @@ const quoted = (name: string) => (/^[A-Za-z_]\w*$/.test(name) ? name : `"${name.
 
 /** Names of all values of a twin that are no objects. */
 export function leaves(value: Json, path: string, depth = DEPTH): string[] {
-  if (value === null || typeof value !== 'object' || Array.isArray(value) || depth === 0) return [path];
+  if (!isObject(value) || depth === 0) return [path];
   return Object.entries(value).flatMap(([name, inner]) => leaves(inner, `${path}.${quoted(name)}`, depth - 1));
 }
 
@@ -40,7 +47,7 @@ export function pick(document: Json, path: string): Json | undefined {
   const parts = path.match(/"(?:[^"]|"")*"|[^."]+/g) ?? [];
   let value: Json | undefined = document;
   for (const part of parts) {
-    if (value === null || typeof value !== 'object' || Array.isArray(value)) return undefined;
+    if (!isObject(value)) return undefined;
     value = value[part.startsWith('"') ? part.slice(1, -1).replaceAll('""', '"') : part];
   }
   return value;
@@ -107,21 +114,18 @@ async function offersFor(text: string): Promise<Offer[]> {
   return fits.sort((a, b) => Number(b.text.startsWith(part)) - Number(a.text.startsWith(part))).slice(0, OFFERS_MAX);
 }
 
-export function Where({ value, set }: Props) {
-  const [text, setText] = useState(value);
-  const [seen, setSeen] = useState(value);
+export function Where({ value, set, draft, isLive = false }: Props) {
+  const ownDraft = useDraft(value);
+  const [text, setText] = draft ?? ownDraft;
   const [offers, setOffers] = useState<Offer[]>([]);
   const [chosen, setChosen] = useState(-1);
   const input = useRef<HTMLInputElement>(null);
-  const asked = useRef('');
+  const asked = useRef<string | null>(null);
   const id = useId();
-  // The address has changed by other hands.
-  if (value !== seen) {
-    setSeen(value);
-    setText(value);
-  }
 
   const close = () => {
+    // Suggestions that are still loading must not open over another field.
+    asked.current = null;
     setOffers([]);
     setChosen(-1);
   };
@@ -140,7 +144,6 @@ export function Where({ value, set }: Props) {
     input.current?.focus();
   };
   const submit = () => {
-    asked.current = '';
     close();
     set(text.trim());
   };
@@ -204,7 +207,8 @@ export function Where({ value, set }: Props) {
           ))}
         </ul>
       </div>
-      <button className="main">Find</button>
+      {!isLive && <button className="main">Find</button>}
+      {!isLive && text.trim() !== value.trim() && <small>Not applied yet: press Enter.</small>}
     </form>
   );
 }

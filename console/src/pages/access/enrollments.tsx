@@ -3,8 +3,11 @@
 import { useState } from 'react';
 
 import { ask, part } from '../../api/ask';
+import { countDevices } from '../../api/counts';
 import { useAsk } from '../../api/hooks';
-import type { Enrollment, Json, JsonObject, Page } from '../../api/types';
+import { isObject, parseOrText } from '../../api/json';
+import type { Enrollment, JsonObject, Page } from '../../api/types';
+import { plural } from '../../format';
 import { to } from '../../route';
 import { Action, Badge, Check, Dialog, Empty, Field, FormDialog, Panel, Request, Secrets, Trouble, typed } from '../../ui/basics';
 import { Table } from '../../ui/table';
@@ -20,6 +23,13 @@ function replace(group: Enrollment, change: Partial<Enrollment>) {
   const body = { primary_key, secondary_key, authorities, enabled, quarantine, reprovision, desired, tags };
   return ask<Enrollment>({ method: 'PUT', path: `${PATH}/${part(group.id)}`, body, headers: { 'If-Match': `"${group.etag}"` } });
 }
+
+/** A key may have to be revoked while a shard is down, so a failed count does not block the action. */
+const enrolled = ({ id }: Enrollment) =>
+  countDevices(`enrolled = ${literal(id)}`).then(
+    (devices) => plural(devices, 'device'),
+    () => 'an unknown number of devices',
+  );
 
 export function Enrollments() {
   const [isShown, setShown] = useState(false);
@@ -59,7 +69,7 @@ export function Enrollments() {
             { title: 'Proof', cell: ({ authorities }) => (authorities ? 'certificates' : 'keys') },
             { title: 'New devices', cell: admits },
             {
-              title: 'Do',
+              title: 'Actions',
               cell: (group) => (
                 <>
                   <button type="button" onClick={() => setEdited(group)}>
@@ -73,7 +83,7 @@ export function Enrollments() {
                   <Action
                     className="danger"
                     work={() => ask({ method: 'DELETE', path: `${PATH}/${part(group.id)}` }).then(again)}
-                    sure={`Nobody registers with ${group.id} any more. Devices that did stay.`}
+                    sure={async () => `No device can register with ${group.id} any more. It has enrolled ${await enrolled(group)}; they stay registered.`}
                   >
                     Delete<span className="unseen"> {group.id}</span>
                   </Action>
@@ -96,12 +106,8 @@ function admits({ enabled, quarantine }: Enrollment) {
 }
 
 function section(data: FormData, name: string): JsonObject {
-  try {
-    const value = JSON.parse(typed(data, name) || '{}') as Json;
-    if (value !== null && typeof value === 'object' && !Array.isArray(value)) return value;
-  } catch {
-    // Said below.
-  }
+  const value = parseOrText(typed(data, name) || '{}');
+  if (isObject(value)) return value;
   throw new Error(`${name}: write a JSON object, such as {"site": "north"}`);
 }
 
@@ -174,7 +180,7 @@ function Keys({ group, set, again }: { group: Enrollment; set: (group: Enrollmen
       <Empty>The key of each device is derived from one of them. They never belong on a device.</Empty>
       <footer>
         {['primary', 'secondary'].map((key) => (
-          <Action key={key} work={() => renew(key)} sure={`Devices whose key is derived from the ${key} key cannot register any more.`}>
+          <Action key={key} work={() => renew(key)} sure={async () => `Devices whose key is derived from the ${key} key cannot register any more. The group has enrolled ${await enrolled(group)}.`}>
             Replace the {key} key
           </Action>
         ))}

@@ -31,7 +31,7 @@ export function Policies() {
     again();
   };
   const deeds: Column<Policy> = {
-    title: 'Do',
+    title: 'Actions',
     cell: ({ name }) => (
       <>
         <Action work={async () => setShown((await ask<Policy>({ path: `${pathOf(name)}/keys` })).body)}>

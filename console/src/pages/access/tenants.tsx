@@ -5,7 +5,7 @@ import { useState } from 'react';
 import { ask } from '../../api/ask';
 import { useAsk } from '../../api/hooks';
 import type { Page, Tenant } from '../../api/types';
-import { count } from '../../format';
+import { count, plural } from '../../format';
 import { useMay } from '../../session';
 import { Action, Badge, Field, FormDialog, Panel, Request, Trouble, typed } from '../../ui/basics';
 import type { Column } from '../../ui/table';
@@ -25,7 +25,7 @@ export function Tenants() {
   const enable = (name: string, enabled: boolean) =>
     ask({ method: 'PATCH', path: `${PATH}/${name}`, body: { enabled } }).then(again);
   const deeds: Column<Tenant> = {
-    title: 'Do',
+    title: 'Actions',
     cell: (tenant) => (
       <>
         <button type="button" onClick={() => setEdited(tenant)}>
@@ -34,12 +34,12 @@ export function Tenants() {
         {tenant.enabled ? (
           <Action
             work={() => enable(tenant.name, false)}
-            sure={`The devices of ${tenant.name} are disconnected, and they and its tokens are refused. Its data stays.`}
+            sure={`${tenant.name} has ${plural(tenant.use.devices, 'device')} and ${plural(tenant.use.connections, 'connection')}. They are disconnected, and its devices and tokens are refused. Its data stays.`}
           >
             Disable<span className="unseen"> {tenant.name}</span>
           </Action>
         ) : (
-          <Action work={() => enable(tenant.name, true)}>
+          <Action work={() => enable(tenant.name, true)} sure={`The tokens and ${plural(tenant.use.devices, 'device')} of ${tenant.name} are accepted again.`}>
             Enable<span className="unseen"> {tenant.name}</span>
           </Action>
         )}

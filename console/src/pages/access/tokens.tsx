@@ -46,7 +46,7 @@ export function Tokens() {
             { title: 'State', cell: ({ state }) => <Badge tone={state === 'valid' ? 'good' : 'plain'}>{state}</Badge> },
             { title: 'Ends', cell: ({ expires_at }) => <Ago at={expires_at} /> },
             {
-              title: 'Do',
+              title: 'Actions',
               cell: ({ id, name }) =>
                 may('tokens:write') && (
                   <Action

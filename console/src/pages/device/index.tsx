@@ -8,7 +8,8 @@ import type { Alarm, Device as Known, Page } from '../../api/types';
 import { plural } from '../../format';
 import { replace, to, useWord } from '../../route';
 import { useMay } from '../../session';
-import { Action, Ago, Badge, Facts, View } from '../../ui/basics';
+import { Action, Ago, Badge, Facts, Trouble, View } from '../../ui/basics';
+import { emptyText } from '../../ui/table';
 import { AlarmTable } from '../alarms';
 import { AuditTable } from '../audit';
 import { Credentials } from './credentials';
@@ -95,7 +96,7 @@ function Known({ device, again }: { device: Known; again: () => void }) {
           ['Status', status === 'disabled' ? <Badge tone="warn">disabled</Badge> : status],
           ...(connection.since
             ? [
-                [connection.state === 'connected' ? 'Connected' : 'Away', <Ago key="since" at={connection.since} />],
+                [connection.state === 'connected' ? 'Connected' : 'Offline', <Ago key="since" at={connection.since} />],
                 ['By', `${connection.protocol ?? '–'} at node ${connection.node ?? '–'}`],
               ]
             : []),
@@ -116,7 +117,7 @@ function Known({ device, again }: { device: Known; again: () => void }) {
           ) : (
             <Action work={() => set('enabled')}>Enable</Action>
           )}
-          <Action className="danger" work={remove} sure={`${id} goes with its twin, its telemetry and its credentials.`}>
+          <Action className="danger" work={remove} sure={`This deletes ${id} with its twin, its credentials and ${plural(stored, 'stored message')}.`}>
             Delete
           </Action>
         </p>
@@ -130,5 +131,11 @@ function Alarms({ id }: { id: string }) {
   const open = useAsk<Page<Alarm>>({ path: '/api/v1/alarms', query }, OFTEN_MS);
   const over = useAsk<Page<Alarm>>({ path: '/api/v1/alarms', query: { ...query, state: 'cleared', from: '-30d' } }, 15_000);
   const rows = [...(open.body?.items ?? []), ...(over.body?.items ?? [])];
-  return <AlarmTable rows={rows} empty="No alarm in the last 30 days." />;
+  const state = { problem: open.problem ?? over.problem, isLoading: open.isLoading || over.isLoading };
+  return (
+    <>
+      <Trouble problem={state.problem} />
+      <AlarmTable rows={rows} empty={emptyText(state, 'No alarm in the last 30 days.')} />
+    </>
+  );
 }

@@ -4,12 +4,13 @@ import { useState } from 'react';
 
 import { ask, part } from '../../api/ask';
 import { useAsk } from '../../api/hooks';
+import { parseOrText } from '../../api/json';
 import type { Message, Page } from '../../api/types';
 import { short } from '../../format';
 import { useMay } from '../../session';
 import { Action, Ago, Field, FormDialog, Panel, Trouble, typed } from '../../ui/basics';
 import type { Column } from '../../ui/table';
-import { Table } from '../../ui/table';
+import { emptyText, Table } from '../../ui/table';
 
 const OFTEN_MS = 3_000;
 
@@ -23,7 +24,7 @@ export function Messages({ id }: { id: string }) {
     queued.again();
     dead.again();
   };
-  const each = (message: Message) => encodeURIComponent(message.message_id);
+  const each = (message: Message) => part(message.message_id);
   const common: Column<Message>[] = [
     { title: 'Id', cell: ({ message_id }) => message_id },
     { title: 'Content', cell: ({ payload, payload_base64 }) => <code>{short(payload ?? payload_base64)}</code> },
@@ -34,7 +35,7 @@ export function Messages({ id }: { id: string }) {
     <>
       <Trouble problem={queued.problem ?? dead.problem} />
       <Panel
-        title="Waiting"
+        title="Queued"
         beside={
           may('messages:write') && (
             <button type="button" onClick={() => setWriting(true)}>
@@ -47,34 +48,34 @@ export function Messages({ id }: { id: string }) {
           label="Waiting messages"
           rows={queued.body?.items ?? []}
           id={({ message_id }) => message_id}
-          empty="Nothing waits for the device."
+          empty={emptyText(queued, 'No message is queued.')}
           columns={[
             ...common,
             { title: 'State', cell: ({ state }) => state },
             { title: 'Ends', cell: ({ expires_at }) => <Ago at={expires_at} /> },
             {
-              title: 'Do',
+              title: 'Actions',
               cell: (message) =>
                 may('messages:write') && (
-                  <Action work={() => ask({ method: 'DELETE', path: `${path}/${each(message)}` }).then(again)}>
-                    Take back
+                  <Action work={() => ask({ method: 'DELETE', path: `${path}/${each(message)}` }).then(again)} sure={`Message ${message.message_id} is removed from the queue of ${id}.`}>
+                    Remove
                   </Action>
                 ),
             },
           ]}
         />
       </Panel>
-      <Panel title="Never taken">
+      <Panel title="Dead letters">
         <Table
           label="Dead letters"
           rows={dead.body?.items ?? []}
           id={({ message_id }) => message_id}
-          empty="Every message has arrived."
+          empty={emptyText(dead, 'There are no dead letters.')}
           columns={[
             ...common,
             { title: 'Why', cell: ({ reason }) => reason },
             {
-              title: 'Do',
+              title: 'Actions',
               cell: (message) =>
                 may('messages:write') && (
                   <Action work={() => ask({ method: 'POST', path: `${path}/dead/${each(message)}/replay` }).then(again)}>
@@ -95,7 +96,7 @@ export function Messages({ id }: { id: string }) {
           }}
           work={(data) => {
             const hours = Number(typed(data, 'hours'));
-            const body = { payload: asJson(typed(data, 'text')), ttl_secs: hours * 3_600 };
+            const body = { payload: parseOrText(typed(data, 'text')), ttl_secs: hours * 3_600 };
             return ask({ method: 'POST', path, body });
           }}
         >
@@ -109,13 +110,4 @@ export function Messages({ id }: { id: string }) {
       )}
     </>
   );
-}
-
-/** What is typed as JSON is JSON, everything else is text. */
-export function asJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return text;
-  }
 }

@@ -5,9 +5,9 @@ import { useState } from 'react';
 import type { Asked } from '../../api/ask';
 import { ask, part, word } from '../../api/ask';
 import { useDo } from '../../api/hooks';
+import { parseField, parseOrText } from '../../api/json';
 import type { Device, Json } from '../../api/types';
 import { Badge, Empty, Field, Panel, Request, Trouble } from '../../ui/basics';
-import { asJson } from './messages';
 
 interface Called {
   name: string;
@@ -21,17 +21,19 @@ export function Methods({ device: { id, connection } }: { device: Device }) {
   const [text, setText] = useState('');
   const asked: Asked = {
     method: 'POST',
-    path: `/api/v1/devices/${part(id)}/methods/${encodeURIComponent(name)}`,
-    body: text.trim() ? { payload: asJson(text) } : {},
+    path: `/api/v1/devices/${part(id)}/methods/${part(name)}`,
+    body: text.trim() ? { payload: parseOrText(text) } : {},
   };
   const call = useDo(async () => {
     setAnswer(undefined);
+    // A typo must not reach the device as a string.
+    if (text.trim()) parseField('The payload', text);
     const { body } = await ask<{ status: number; payload: Json }>(asked);
     setAnswer({ name, ...body });
   });
   return (
     <Panel title="Call a method">
-      {connection.state !== 'connected' && <Empty>The device is away: a call reaches connected devices only.</Empty>}
+      {connection.state !== 'connected' && <Empty>The device is offline: a call reaches connected devices only.</Empty>}
       <form
         className="stack"
         onSubmit={(event) => {
@@ -42,7 +44,7 @@ export function Methods({ device: { id, connection } }: { device: Device }) {
         <Field label="Method">
           <input required value={name} onChange={(event) => setName(event.target.value)} spellCheck={false} />
         </Field>
-        <Field label="What it is given" hint="JSON, or nothing">
+        <Field label="Payload" hint="JSON, or nothing">
           <textarea rows={3} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} />
         </Field>
         <footer>

@@ -2,9 +2,10 @@
 
 import { ask, part } from '../../api/ask';
 import { useAsk } from '../../api/hooks';
+import { plural } from '../../format';
 import { useMay } from '../../session';
 import { Action, Ago, Panel, Trouble } from '../../ui/basics';
-import { Table } from '../../ui/table';
+import { emptyText, Table } from '../../ui/table';
 
 const REFRESH_MS = 3_000;
 
@@ -30,14 +31,18 @@ export function RejectedMessages({ id }: { id: string }) {
         title={total > 0 ? `Rejected messages (${total} in total)` : 'Rejected messages'}
         beside={
           total > 0 &&
-          may('messages:write') && <Action work={() => ask({ method: 'DELETE', path }).then(list.again)}>Clear</Action>
+          may('messages:write') && (
+            <Action work={() => ask({ method: 'DELETE', path }).then(list.again)} sure={`This deletes the record of ${plural(total, 'rejected message')} of ${id}.`}>
+              Clear
+            </Action>
+          )
         }
       >
         <Table
           label="Rejected messages"
           rows={[...(list.body?.items ?? [])].reverse()}
           id={({ number }) => String(number)}
-          empty={list.body ? 'No message of this device was rejected.' : 'Not loaded.'}
+          empty={emptyText(list, 'No message of this device was rejected.')}
           columns={[
             { title: 'Time', cell: ({ at }) => <Ago at={at} /> },
             { title: 'Topic', cell: ({ topic }) => <code>{topic}</code> },

@@ -15,7 +15,7 @@ export function Sessions({ device }: { device: Device }) {
           ['Since', <Ago key="since" at={connection.since} />],
           ['Protocol', connection.protocol ?? '–'],
           ['Node', connection.node ?? '–'],
-          ['Sign of life every', connection.keep_alive_secs ? `${connection.keep_alive_secs} s` : '–'],
+          ['Keep-alive', connection.keep_alive_secs ? `${connection.keep_alive_secs} s` : '–'],
         ]}
       />
       <Trouble problem={problem} />

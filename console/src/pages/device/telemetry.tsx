@@ -5,12 +5,13 @@ import { useDeferredValue, useEffect, useMemo, useState } from 'react';
 import { part, word } from '../../api/ask';
 import { follow } from '../../api/events';
 import { useAsk } from '../../api/hooks';
+import { isNumber } from '../../api/json';
 import type { Device, Json, Page, Series, Telemetry as Message } from '../../api/types';
 import { moment, short } from '../../format';
 import { useWord } from '../../route';
 import { Choice, Empty, Panel, Request, Trouble } from '../../ui/basics';
 import { Chart } from '../../ui/chart';
-import { Table } from '../../ui/table';
+import { emptyText, Table } from '../../ui/table';
 import { leaves, pick } from '../../ui/where';
 
 const SPANS = [
@@ -52,8 +53,8 @@ export function Telemetry({ device }: { device: Device }) {
         )}
       </p>
       <Trouble problem={problem ?? series.problem} />
-      {!isLoading && values.length === 0 && <Empty>The last messages hold no numbers.</Empty>}
-      {values.length > 0 && !series.body && !series.problem && <Empty>Looking …</Empty>}
+      {!isLoading && !problem && values.length === 0 && <Empty>The last messages hold no numbers.</Empty>}
+      {values.length > 0 && !series.body && !series.problem && <Empty>Loading …</Empty>}
       <div className="charts">
         {series.body?.series.map((line) => (
           <Chart
@@ -79,7 +80,7 @@ export function Telemetry({ device }: { device: Device }) {
           label="Messages"
           rows={drawn}
           id={({ seq }) => String(seq)}
-          empty={isLoading || rows.length > 0 ? 'Looking …' : 'It has sent nothing yet.'}
+          empty={emptyText({ problem, isLoading: isLoading || rows.length > 0 }, 'It has sent nothing yet.')}
           columns={[
             { title: 'Number', cell: ({ seq }) => seq, isFigure: true },
             { title: 'Stored', cell: ({ enqueued_at }) => moment(enqueued_at) },
@@ -94,10 +95,10 @@ export function Telemetry({ device }: { device: Device }) {
 
 /** Places of numbers in the last messages. */
 export function numbers(messages: Message[]): string[] {
-  const isNumber = (value: Json | undefined) => typeof value === 'number' || typeof value === 'boolean';
+  const isNumeric = (value: Json | undefined) => isNumber(value) || typeof value === 'boolean';
   const paths = messages.slice(0, 20).flatMap(({ body }) => {
     if (body === undefined) return [];
-    return leaves(body, 'body').filter((path) => isNumber(pick({ body }, path)));
+    return leaves(body, 'body').filter((path) => isNumeric(pick({ body }, path)));
   });
   return [...new Set(paths)];
 }

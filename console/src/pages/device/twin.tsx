@@ -2,9 +2,10 @@
 
 import { useState } from 'react';
 
-import { ask, part, Problem, word } from '../../api/ask';
+import { ask, part, word } from '../../api/ask';
 import { useChanges } from '../../api/feed';
 import { useAsk, useDo } from '../../api/hooks';
+import { isEqual, isObject, parseField } from '../../api/json';
 import type { Device, Json, JsonObject, LiveEvent, Section, Twin } from '../../api/types';
 import { to } from '../../route';
 import { useMay } from '../../session';
@@ -106,10 +107,8 @@ function Part({ id, section, title, about, values, version, at, other, isOpen, a
 export function unmet(desired: JsonObject, reported: JsonObject, before = ''): string[] {
   return Object.entries(desired).flatMap(([name, value]) => {
     const [path, is] = [before + name, reported[name]];
-    const isObject = (value: Json | undefined): value is JsonObject =>
-      typeof value === 'object' && value !== null && !Array.isArray(value);
     if (isObject(value) && isObject(is)) return unmet(value, is, `${path}.`);
-    return JSON.stringify(value) === JSON.stringify(is) ? [] : [path];
+    return isEqual(value, is) ? [] : [path];
   });
 }
 
@@ -127,12 +126,7 @@ function Editor({ id, section, values, version, close }: EditorProps) {
   const [begun, setBegun] = useState({ values, version });
   const [text, setText] = useState(pretty(values));
   const save = useDo(async () => {
-    let body;
-    try {
-      body = JSON.parse(text) as Json;
-    } catch (error) {
-      throw new Problem(0, 'json', `This is not JSON yet: ${error instanceof Error ? error.message : ''}`);
-    }
+    const body = parseField('The text', text);
     const path = `/api/v1/devices/${part(id)}/twin/${section}`;
     await ask({ method: 'PUT', path, body, headers: { 'If-Match': `"${begun.version}"` } });
     close();

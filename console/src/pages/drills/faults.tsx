@@ -9,7 +9,7 @@ import type { Leases } from '../../api/types';
 import { count, span } from '../../format';
 import { useMay } from '../../session';
 import { Action, Choice, Panel, Trouble } from '../../ui/basics';
-import { Table } from '../../ui/table';
+import { emptyText, Table } from '../../ui/table';
 
 /** Of all kinds that there are, those that need no more to be said. */
 const FAULTS = {
@@ -31,7 +31,7 @@ const SPANS = [
 ] as const;
 
 export function Faults() {
-  const { body, problem, again } = useAsk<Leases>({ path: '/api/v1/chaos/leases' }, 2_000);
+  const { body, problem, isLoading, again } = useAsk<Leases>({ path: '/api/v1/chaos/leases' }, 2_000);
   const may = useMay();
   const [name, setName] = useState<FaultName>('slow');
   const [lasts, setLasts] = useState('60000');
@@ -47,13 +47,13 @@ export function Faults() {
         label="Faults in force"
         rows={body?.leases ?? []}
         id={({ id }) => id}
-        empty="None is in force."
+        empty={emptyText({ problem, isLoading }, 'No fault is active.')}
         columns={[
           { title: 'Fault', cell: ({ id, kind }) => `${kind ?? ''} (${id})` },
           { title: 'Ends in', cell: ({ expires_in_ms }) => span(expires_in_ms ?? 0) },
           { title: 'Has acted', cell: ({ hits }) => `${count(hits ?? 0)} times`, isFigure: true },
           {
-            title: 'Do',
+            title: 'Actions',
             cell: ({ id }) =>
               may('chaos:write') && (
                 <Action work={() => ask({ method: 'DELETE', path: `/api/v1/chaos/leases/${encodeURIComponent(id)}` }).then(again)}>
@@ -77,7 +77,7 @@ export function Faults() {
             work={() => ask(begin).then(again)}
             sure={`This node will ${FAULTS[name].label}. It heals by itself, and devices may notice.`}
           >
-            Begin
+            Inject
           </Action>
         </p>
       )}

@@ -1,0 +1,164 @@
+/** The form for a new job. Preview, command and request are all built from the current contents of its fields. */
+
+import { useState } from 'react';
+
+import type { Asked } from '../api/ask';
+import { ask, word } from '../api/ask';
+import { useAsk, useDo, useDraft, useSettled } from '../api/hooks';
+import { parseDocument, parseOrText } from '../api/json';
+import type { Job } from '../api/types';
+import { count, plural } from '../format';
+import { replace, splitList, to, useWord } from '../route';
+import type { Confirmation } from '../ui/basics';
+import { Choice, ConfirmDialog, Empty, Field, Trouble, View } from '../ui/basics';
+import { Where } from '../ui/where';
+
+const OPERATIONS = {
+  desired: { label: 'set desired properties', field: 'Properties', example: '{"interval": 60}' },
+  tags: { label: 'set tags', field: 'Tags', example: '{"site": "north"}' },
+  method: { label: 'call a method', field: 'Method', example: 'reboot' },
+  message: { label: 'queue a message', field: 'Message', example: '{"text": "hello"}' },
+  enabled: { label: 'enable', field: '', example: '' },
+  disabled: { label: 'disable', field: '', example: '' },
+};
+
+type Operation = keyof typeof OPERATIONS;
+
+const CANARY = {
+  waves: [{ share: '1%', min: 10 }, { share: '100%' }],
+  next: { done: '95%' },
+  stop: { bad: '3%', at_least: 5 },
+};
+const CANARY_LABEL = 'Start with 1 % of the devices (at least 10), and stop if more than 3 % (at least 5) fail';
+
+const PATH = '/api/v1/jobs';
+const DRY_RUN = { method: 'POST', path: PATH, query: { dry_run: true, timeout_ms: 14_000 } } as const;
+const IDS_SHOWN = 10;
+
+interface DryRun {
+  addressed: number;
+  unreachable_now: number;
+  sample: string[];
+  unknown: string[];
+}
+
+function work(operation: Operation, text: string): Record<string, unknown> {
+  switch (operation) {
+    case 'desired':
+    case 'tags':
+      return { [operation]: parseOrText(text) };
+    case 'method':
+      return { method: { name: text.trim() } };
+    case 'message':
+      return { message: { body: parseOrText(text) } };
+    default:
+      return { status: operation };
+  }
+}
+
+const ids = (shown: string[], total: number) => shown.slice(0, IDS_SHOWN).join(', ') + (total > IDS_SHOWN ? ' …' : '');
+
+const Targets = ({ dryRun: { addressed, unreachable_now, sample, unknown } }: { dryRun: DryRun }) => (
+  <>
+    <strong>{plural(addressed, 'device')}</strong>
+    {addressed > 0 && `, ${count(unreachable_now)} of them offline: ${ids(sample, addressed)}`}
+    {unknown.length > 0 && `. Not registered: ${ids(unknown, unknown.length)}`}
+  </>
+);
+
+export function NewJob() {
+  const [linkedFilter, setLinkedFilter] = useWord('where');
+  const draft = useDraft(linkedFilter);
+  const devices = splitList(useWord('devices')[0]);
+  const [operation, setOperation] = useState<Operation>('desired');
+  const [text, setText] = useState('');
+  const [name, setName] = useState('');
+  const [hasCanary, setCanary] = useState(true);
+  const [confirmation, setConfirmation] = useState<Confirmation>();
+
+  const { label, field, example } = OPERATIONS[operation];
+  const where = draft[0].trim();
+  // An empty filter selects nothing; all devices are `TRUE`.
+  const hasTarget = devices.length > 0 || where !== '';
+  const isComplete = hasTarget && (!field || text.trim() !== '');
+  const definition = { ...(devices.length > 0 ? { devices } : where && { where }), do: work(operation, text), ...(hasCanary && CANARY) };
+  const body = { name: name.trim() || label, ...definition };
+  const asked: Asked = { method: 'POST', path: PATH, body };
+
+  const previewed = JSON.stringify({ name: label, ...definition });
+  const isSettled = useSettled(previewed) === previewed;
+  const preview = useAsk<DryRun>(isComplete && isSettled ? { ...DRY_RUN, body: parseDocument(previewed) } : null);
+
+  // Counts again: the preview may be old, or not finished.
+  const review = useDo(async () => {
+    const { body: dryRun } = await ask<DryRun>({ ...DRY_RUN, body });
+    if (dryRun.addressed === 0) throw new Error('No device matches.');
+    setConfirmation({
+      label: `Start on ${plural(dryRun.addressed, 'device')}`,
+      text: (
+        <>
+          This job will <strong>{label}</strong> {field && <code>{text.trim()}</code>}
+          {devices.length === 0 && (
+            <>
+              {' '}
+              where <code>{where}</code>
+            </>
+          )}
+          .
+          <br />
+          <Targets dryRun={dryRun} />
+          <br />
+          {hasCanary ? `${CANARY_LABEL}.` : 'All devices at once, with no failure threshold.'}
+        </>
+      ),
+      work: async () => replace(to(['jobs', (await ask<Job>(asked)).body.id])),
+    });
+  });
+  return (
+    <View title="New job" asked={asked} command={`holdfast job run - <<< ${word(JSON.stringify(body))}`}>
+      {devices.length > 0 ? (
+        <p>Selected: {ids(devices, devices.length)}</p>
+      ) : (
+        <Where value={linkedFilter} set={setLinkedFilter} draft={draft} isLive />
+      )}
+      {!hasTarget && (
+        <Empty>
+          Enter a filter. <code>TRUE</code> selects all devices.
+        </Empty>
+      )}
+      <form
+        className="stack"
+        onSubmit={(event) => {
+          event.preventDefault();
+          void review.run();
+        }}
+      >
+        <Choice
+          label="Operation"
+          value={operation}
+          among={Object.entries(OPERATIONS).map(([value, { label }]) => [value, label] as const)}
+          set={(value) => setOperation(value as Operation)}
+        />
+        {field && (
+          <Field label={field} hint={`For example ${example}`}>
+            <textarea rows={operation === 'method' ? 1 : 4} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} required />
+          </Field>
+        )}
+        <Field label="Name" hint="Shown in the list of jobs">
+          <input value={name} onChange={(event) => setName(event.target.value)} />
+        </Field>
+        <label>
+          <input type="checkbox" checked={hasCanary} onChange={(event) => setCanary(event.target.checked)} /> {CANARY_LABEL}
+        </label>
+        <p role="status">{preview.body && <Targets dryRun={preview.body} />}</p>
+        <Trouble problem={preview.problem ?? review.problem} />
+        <footer>
+          <button className="main" disabled={review.isBusy || !isComplete}>
+            Start
+          </button>
+        </footer>
+      </form>
+      {confirmation && <ConfirmDialog {...confirmation} close={() => setConfirmation(undefined)} />}
+    </View>
+  );
+}
