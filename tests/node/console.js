@@ -2,135 +2,37 @@
 //
 // Usage: node console.js SCENARIO CLUSTER_JSON. Ends with 0 when every assertion held.
 'use strict';
-/* global document, innerWidth */ // within the page
+/* global document */ // within the page
 
 const assert = require('node:assert/strict');
 const { spawn } = require('node:child_process');
 const fs = require('node:fs');
 const path = require('node:path');
-const readline = require('node:readline');
 
-const axe = fs.readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8');
-const { launch } = require('./chromium');
+const {
+  api,
+  base,
+  click,
+  cluster,
+  confirm,
+  dialog,
+  eventually,
+  file,
+  go,
+  isForEverybody,
+  isForEverybodyAtBothWidths,
+  link,
+  LOOKS,
+  open,
+  please,
+  refusal,
+  register,
+  run,
+  signIn,
+} = require('./console_support');
 
-const [, , scenario, file] = process.argv;
-const cluster = JSON.parse(fs.readFileSync(file, 'utf8'));
-const PATIENCE = 30_000;
 // A drill starts nodes, breaks them and reads everything back.
 const DRILL_PATIENCE = 240_000;
-const LOOKS = [
-  [400, 'light'],
-  [1600, 'dark'],
-];
-
-const base = (at = 0) => `http://${cluster.nodes[at].http}`;
-
-async function api(method, path, body, token = cluster.token) {
-  for (const until = Date.now() + PATIENCE; ; ) {
-    const answer = await fetch(`${base()}/api/v1/${path}`, {
-      method,
-      headers: { Authorization: `Bearer ${token}`, 'Content-Type': 'application/json' },
-      body: body === undefined ? undefined : JSON.stringify(body),
-    });
-    const text = await answer.text();
-    if (answer.ok) return text ? JSON.parse(text) : undefined;
-    assert(answer.status >= 500 && Date.now() < until, `${method} ${path}: ${answer.status} ${text}`);
-  }
-}
-
-// Status and name of the problem with which a request is refused.
-async function refusal(method, path, body, { token = cluster.token, at = 0 } = {}) {
-  const headers = { Authorization: `Bearer ${token}`, 'Content-Type': 'application/json' };
-  const answer = await fetch(`${base(at)}/api/v1/${path}`, { method, headers, body: JSON.stringify(body) });
-  return `${answer.status} ${(await answer.json()).type?.split(':').pop()}`;
-}
-
-async function eventually(what, probe) {
-  for (const until = Date.now() + PATIENCE; Date.now() < until; ) {
-    if (await probe()) return;
-    await new Promise((resolve) => setTimeout(resolve, 100));
-  }
-  throw new Error(`${what}: not within ${PATIENCE} ms`);
-}
-
-// The test that runs this script does what a supervisor would.
-const lines = readline.createInterface({ input: process.stdin })[Symbol.asyncIterator]();
-async function please(what) {
-  console.log(what);
-  assert.equal((await lines.next()).value, 'ok');
-}
-
-let browser;
-
-// A page that may load nothing from elsewhere and has nothing to complain of.
-async function open(options = {}) {
-  const context = await browser.newContext({ viewport: { width: 1600, height: 900 }, ...options });
-  const page = await context.newPage();
-  page.setDefaultTimeout(PATIENCE);
-  page.complaints = [];
-  page.on('pageerror', (error) => page.complaints.push(String(error)));
-  page.on('console', (message) => {
-    // The browser tells of each refused request; what the page makes of those is looked at where they are meant.
-    if (message.type() === 'error' && !message.text().startsWith('Failed to load')) page.complaints.push(message.text());
-  });
-  page.on('request', (request) => {
-    const { protocol, host } = new URL(request.url());
-    const isOwn = cluster.nodes.some((node) => node.http === host || node.https === host) || protocol === 'data:';
-    if (!isOwn) page.complaints.push(`asked for ${request.url()}`);
-  });
-  return page;
-}
-
-const link = async (token) => (await api('POST', 'session/link', undefined, token)).url;
-
-async function signIn(options) {
-  const page = await open(options);
-  await page.goto(await link());
-  await page.getByRole('heading', { name: 'Home' }).waitFor();
-  return page;
-}
-
-const go = async (page, view, heading) => {
-  await page.goto(`${base()}/#/${view}`);
-  await page.getByRole('heading', { level: 1, name: heading }).waitFor();
-};
-
-// What the page shows now fits its width, and axe finds nothing serious.
-async function isForEverybody(page) {
-  const what = `${page.url()} at ${page.viewportSize().width}`;
-  const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
-  assert(wide <= 0, `${what}: ${wide} pixels too wide`);
-  await page.evaluate(axe);
-  const found = await page.evaluate(() => globalThis.axe.run());
-  const serious = found.violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
-  const said = serious.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).join(' ')}`);
-  assert.deepEqual(said, [], what);
-}
-
-async function isForEverybodyAtBothWidths(page) {
-  for (const [width, colorScheme] of LOOKS) {
-    await page.setViewportSize({ width, height: 900 });
-    await page.emulateMedia({ colorScheme });
-    await isForEverybody(page);
-  }
-}
-
-const click = (within, name) => within.getByRole('button', { name, exact: true }).click();
-const dialog = (page) => page.getByRole('dialog').last();
-
-// Clicks a button, and the one that asks whether it is meant.
-async function confirm(page, name) {
-  await click(page, name);
-  await click(dialog(page), name);
-}
-
-async function register(ids, tags = {}) {
-  for (const id of ids) {
-    await api('PUT', `devices/${id}`, {});
-    await api('PATCH', `devices/${id}/twin`, { tags });
-    await api('POST', `devices/${id}/telemetry`, { t: 21.5 });
-  }
-}
 
 // Devices that go on sending, whichever node dies.
 function fleet() {
@@ -163,7 +65,7 @@ const scenarios = {
     await page.goto(url);
     await page.getByRole('heading', { name: 'Home' }).waitFor();
     assert(!page.url().includes('hfl-'), 'the code is gone from the address');
-    await page.getByText('Nothing to worry about.').or(page.getByText('All is served.')).waitFor();
+    await page.getByText('shards served').waitFor();
 
     const other = await open();
     await other.goto(url);
@@ -198,10 +100,11 @@ const scenarios = {
     assert.equal(twin.desired.interval, 10);
 
     await go(page, "jobs/new?where=tags.site%20%3D%20'bench'", 'New job');
-    await page.getByLabel('What is done').selectOption('tags');
-    await page.getByRole('textbox', { name: /^What/ }).fill('{"checked": true}');
+    await page.getByLabel('Operation').selectOption('tags');
+    await page.getByRole('textbox', { name: /^Tags/ }).fill('{"checked": true}');
     await page.getByText('3 devices').waitFor();
-    await page.getByRole('button', { name: 'Begin' }).click();
+    await click(page, 'Start');
+    await click(page, 'Start on 3 devices');
     await page.getByRole('button', { name: '3 done' }).waitFor();
 
     await api('PUT', 'rules/bench-hot', { where: "tags.site = 'bench'", raise: 'body.t > 80', severity: 'critical' });
@@ -292,6 +195,8 @@ const scenarios = {
     for (const name of ['Edit Tags', 'Delete', 'Disable']) {
       assert.equal(await page.getByRole('button', { name }).count(), 0, name);
     }
+    await page.goto(`${base()}/#/jobs/new`);
+    await page.getByText('needs the permission twins:write').waitFor();
     await go(page, 'access', 'Access');
     await page.getByRole('cell', { name: 'default' }).waitFor();
     assert.equal(await page.getByRole('button', { name: /^(New|Edit|Disable|Show groups)/ }).count(), 0);
@@ -478,15 +383,4 @@ const scenarios = {
   },
 };
 
-(async () => {
-  browser = await launch();
-  try {
-    await scenarios[scenario]();
-  } finally {
-    await browser.close();
-  }
-  process.exit(0);
-})().catch((error) => {
-  console.error(error);
-  process.exit(1);
-});
+run(scenarios);

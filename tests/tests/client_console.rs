@@ -52,3 +52,26 @@ fn drills_are_started_followed_and_stopped() {
 fn over_tls_other_nodes_are_reached_over_tls() {
     look(&Cluster::shared(3), "secure");
 }
+
+/// The scenarios of `tests/node/console_safety.js` expect a cluster of their own.
+#[track_caller]
+fn check_safety(nodes: u16, scenario: &str) {
+    let cluster = Cluster::up(nodes);
+    node::run(&cluster, "console_safety.js", scenario);
+    cluster.assert_no_panic();
+}
+
+#[test]
+fn forms_act_on_what_they_show_and_keep_long_numbers() {
+    check_safety(1, "forms");
+}
+
+#[test]
+fn home_ranks_alarms_and_never_hides_a_failed_query() {
+    check_safety(1, "home");
+}
+
+#[test]
+fn chart_history_survives_failures_and_restarts() {
+    check_safety(3, "history");
+}
