@@ -105,12 +105,18 @@ pub fn scale(drill: &mut Drill, devices: u32) {
     }
 }
 
-/// Lengthens the `interval` of every stream of the workload's own profiles.
+/// Lengthens the `interval` of every fleet, and of every stream of the workload's own profiles.
 fn stretch(workload: &mut toml::Table, times: f64) {
+    let fleets = workload.get_mut("fleet").and_then(toml::Value::as_array_mut);
+    stretch_intervals(fleets.into_iter().flatten(), times);
     let profiles = workload.get_mut("profile").and_then(toml::Value::as_table_mut);
     let streams = profiles.into_iter().flat_map(|profiles| profiles.iter_mut());
     let streams = streams.filter_map(|(_, profile)| profile.get_mut("stream")?.as_array_mut());
-    for interval in streams.flatten().filter_map(|stream| stream.get_mut("interval")) {
+    stretch_intervals(streams.flatten(), times);
+}
+
+fn stretch_intervals<'a>(tables: impl Iterator<Item = &'a mut toml::Value>, times: f64) {
+    for interval in tables.filter_map(|table| table.get_mut("interval")) {
         if let Some(Ok(Span(former))) = interval.as_str().map(str::parse) {
             *interval = format!("{}ms", former.mul_f64(times).as_millis()).into();
         }
