@@ -6,6 +6,7 @@
 pub mod audit;
 pub mod budget;
 pub mod device;
+pub mod event_time;
 pub mod expr;
 pub mod feed;
 pub mod id;

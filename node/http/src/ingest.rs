@@ -329,11 +329,14 @@ fn telemetry(text: &RawValue, key: Option<&str>, at: usize) -> Result<Telemetry,
     let device_time = item.device_time.as_deref().map(|text| {
         stamp::parse(text).ok_or_else(|| "device_time is neither RFC 3339 nor milliseconds since 1970".to_owned())
     });
+    let properties: Vec<(String, String)> = item.properties.into_iter().collect();
+    let of_properties = || actors::event_time::from_properties(&properties).ok().flatten();
+    let device_time = device_time.transpose()?.or_else(of_properties);
     let telemetry = Telemetry {
         stream: item.stream,
         content_type: item.content_type.or(default_type),
-        properties: item.properties.into_iter().collect(),
-        device_time: device_time.transpose()?,
+        properties,
+        device_time,
         message_id: item.message_id.or_else(|| key.map(|key| format!("{key}/{at}"))),
         body,
     };

@@ -3,6 +3,7 @@
 use actix_web::http::header::HeaderMap;
 use actix_web::{web, HttpResponse};
 use actors::device::{check_telemetry, Answer, Telemetry};
+use actors::event_time::{self, AZURE_TIME_PROPERTY};
 use actors::ports::{CallError, Reply};
 use cluster::api::{TelemetryPage, TelemetryQuery, TelemetryRow};
 use node_base::observe::metrics::names;
@@ -23,6 +24,8 @@ const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const ID_HEADER: &str = "Idempotency-Key";
 pub const STREAM_HEADER: &str = "X-Holdfast-Stream";
 pub const TIME_HEADER: &str = "X-Holdfast-Device-Time";
+/// Azure's creation time, as a system property and as an application property.
+const AZURE_TIME_HEADERS: [&str; 2] = [AZURE_TIME_PROPERTY, "iothub-app-iothub-creation-time-utc"];
 /// Header names ignore case, so properties sent this way have lower-case names.
 pub const PROPERTY_PREFIX: &str = "x-holdfast-property-";
 
@@ -143,11 +146,19 @@ pub(super) fn message(headers: &HeaderMap, body: Body) -> Result<Telemetry, Prob
     let device_time = text(headers, TIME_HEADER)?.map(|given| {
         stamp::parse(&given).ok_or_else(|| bad_header(TIME_HEADER, "is neither RFC 3339 nor milliseconds since 1970"))
     });
+    let mut device_time = device_time.transpose()?;
+    for name in AZURE_TIME_HEADERS {
+        if let Some(given) = text(headers, name)?.filter(|_| device_time.is_none()) {
+            let parsed = event_time::parse_azure(&given);
+            device_time = Some(parsed.ok_or_else(|| bad_header(name, "is not an RFC 3339 time"))?);
+        }
+    }
+    let properties = properties(headers)?;
     let telemetry = Telemetry {
         stream: text(headers, STREAM_HEADER)?.unwrap_or_default(),
         content_type: body.content_type,
-        properties: properties(headers)?,
-        device_time: device_time.transpose()?,
+        device_time: device_time.or_else(|| event_time::from_properties(&properties).ok().flatten()),
+        properties,
         message_id: id_header(headers)?,
         body: body.bytes.into(),
     };

@@ -6,8 +6,8 @@
 use std::fmt::Write as _;
 
 use actors::device::{check_telemetry, Command, Delivery, Origin, Refusal, Telemetry};
+use actors::event_time::{self, AZURE_BAG_TIME_PROPERTY};
 use actors::ports::{CallResult, Reply};
-use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use actors::wire::topic::{PublishTopic, TopicError};
 use bytestring::ByteString;
@@ -32,8 +32,6 @@ use super::waiting::Rest;
 const RECEIPT: ByteString = ByteString::from_static("holdfast-receipt");
 /// User properties that name the message: ours, and Azure's.
 const MESSAGE_ID: [&str; 2] = ["message-id", "$.mid"];
-/// User property with the device's own time: RFC 3339, or a number since 1970.
-const DEVICE_TIME: &str = "hf-device-time";
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) fn on_publish(&mut self, publish: Box<Publish>) -> Result<(), End> {
@@ -331,7 +329,6 @@ pub(super) fn telemetry(
             .iter()
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect(),
-        device_time: find(user, DEVICE_TIME).and_then(device_time),
         message_id: MESSAGE_ID.iter().find_map(|name| find(user, name)).map(str::to_owned),
         body: payload.to_vec(),
         ..Telemetry::default()
@@ -341,9 +338,14 @@ pub(super) fn telemetry(
         PublishTopic::AzureTelemetry { properties: bag } => {
             telemetry.message_id = telemetry.message_id.or(bag.message_id);
             telemetry.content_type = telemetry.content_type.or(bag.content_type);
-            telemetry.device_time = telemetry
-                .device_time
-                .or(bag.created_at.as_deref().and_then(device_time));
+            if let Some(text) = bag.created_at {
+                let of_user = event_time::from_properties(&telemetry.properties).ok().flatten();
+                telemetry.device_time = of_user.or_else(|| event_time::parse_azure(&text));
+                // An unreadable time stays visible, and rules count it.
+                if telemetry.device_time.is_none() {
+                    telemetry.properties.push((AZURE_BAG_TIME_PROPERTY.to_owned(), text));
+                }
+            }
             telemetry.properties.extend(bag.properties);
             telemetry
                 .properties
@@ -354,6 +356,9 @@ pub(super) fn telemetry(
         | PublishTopic::ArtifactGet { .. }
         | PublishTopic::MethodResponse { .. } => return None,
     }
+    if telemetry.device_time.is_none() && !telemetry.properties.is_empty() {
+        telemetry.device_time = event_time::from_properties(&telemetry.properties).ok().flatten();
+    }
     telemetry.message_id = telemetry.message_id.filter(|id| !id.is_empty());
     Some(telemetry)
 }
@@ -362,11 +367,6 @@ fn find<'u>(user: &'u [(ByteString, ByteString)], wanted: &str) -> Option<&'u st
     user.iter()
         .find(|(name, _)| *name == *wanted)
         .map(|(_, value)| &**value)
-}
-
-/// As HTTP reads times; anything else stays a mere property.
-fn device_time(text: &str) -> Option<Timestamp> {
-    node_base::stamp::parse(text)
 }
 
 /// Tells a repetition from another message: over topic, properties and payload.

@@ -1,5 +1,6 @@
 //! What a device's AMQP messages are called in MQTT, in the dialect of Azure's devices, and the other way round.
 
+use actors::event_time::AZURE_TIME_PROPERTY;
 use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
 
 use crate::wire::performative::{described, Error};
@@ -27,6 +28,8 @@ pub fn devicebound(device: &str) -> String {
 /// # Errors
 /// The body is not made of bytes or text.
 pub fn telemetry(device: &str, message: Message) -> Result<(String, Vec<u8>), Malformed> {
+    // As an application property, the creation time reaches the property bag with all others.
+    let created_at = message.annotated(AZURE_TIME_PROPERTY).and_then(Value::told);
     let Properties {
         message_id,
         user_id,
@@ -41,6 +44,7 @@ pub fn telemetry(device: &str, message: Message) -> Result<(String, Vec<u8>), Ma
         ("$.cid", correlation_id.told()),
         ("$.ct", content_type),
         ("$.ce", content_encoding),
+        ("$.ctime", created_at),
     ];
     let system = system
         .into_iter()
@@ -228,6 +232,24 @@ mod tests {
             "devices/lamp/messages/events/%24.mid=m%2F1&%24.ct=application%2Fjson&a%26b=c%20d&n=-4&on=true"
         );
         assert_eq!(body, b"21");
+    }
+
+    #[test]
+    fn the_creation_time_may_be_an_annotation_or_an_application_property() {
+        let pairs = vec![(Value::symbol(AZURE_TIME_PROPERTY), Value::Timestamp(1_795_000_000_250))];
+        for (annotations, application, name) in [
+            (pairs.clone(), Vec::new(), "%24.ctime"),
+            (Vec::new(), pairs, AZURE_TIME_PROPERTY),
+        ] {
+            let message = Message {
+                annotations,
+                application,
+                body: Body::Data(Vec::new()),
+                ..Message::default()
+            };
+            let (topic, _) = telemetry("lamp", message).expect("valid");
+            assert_eq!(topic, format!("devices/lamp/messages/events/{name}=1795000000250"));
+        }
     }
 
     #[test]

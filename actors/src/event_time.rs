@@ -1,0 +1,226 @@
+//! Reads the event time of a message: when the device measured it, as opposed to when it was stored.
+//!
+//! Pure. A value that could be misread is an error and never a guess.
+
+use std::ops::Range;
+
+use chrono::{DateTime, NaiveDateTime};
+
+use crate::device::Telemetry;
+use crate::expr::{Name, Root, Value, Words};
+use crate::time::Timestamp;
+
+/// The MQTT 5 user property with the device's time.
+pub const DEVICE_TIME_PROPERTY: &str = "hf-device-time";
+/// The property in which Azure's SDKs send the device's time.
+pub const AZURE_TIME_PROPERTY: &str = "iothub-creation-time-utc";
+/// Its name in the property bag of an MQTT topic.
+pub const AZURE_BAG_TIME_PROPERTY: &str = "$.ctime";
+/// In order of precedence.
+const TIME_PROPERTIES: [&str; 3] = [DEVICE_TIME_PROPERTY, AZURE_BAG_TIME_PROPERTY, AZURE_TIME_PROPERTY];
+
+/// September 2001 to 2100. Other numbers in a payload are uptimes, counters or dates such as 20261226093000.
+const PLAUSIBLE_EPOCH_MS: Range<u64> = 1_000_000_000_000..4_102_444_800_000;
+
+/// Where the event time of a message comes from.
+#[derive(Clone, Debug, PartialEq)]
+pub enum TimeSource {
+    /// The protocol: [`Telemetry::device_time`].
+    Device,
+    /// A field of the body, or a property.
+    Field(Name),
+}
+
+/// Why the event time of a message cannot be read. The text follows the name of the field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TimeError {
+    #[error("is missing")]
+    Missing,
+    #[error("is neither RFC 3339 with a time zone nor a number since 1970")]
+    Malformed,
+    #[error("is a number that is no time between 2001 and 2100 in seconds, milli-, micro- or nanoseconds")]
+    Implausible,
+}
+
+impl TimeSource {
+    /// Parses the `time` option of a rule or a series. `None`: the time of storing.
+    ///
+    /// # Errors
+    /// Lists the valid options.
+    pub fn parse(text: &str) -> Result<Option<Self>, String> {
+        match text.trim() {
+            "stored" => return Ok(None),
+            "device" => return Ok(Some(Self::Device)),
+            _ => {}
+        }
+        let is_field = |name: &Name| {
+            name.root == Root::Event
+                && match name.steps.as_slice() {
+                    [first, _] if first == "properties" => true,
+                    [first, _, ..] => first == "body",
+                    _ => false,
+                }
+        };
+        match Name::parse_list(text, Words::Rule).as_deref() {
+            Ok([name]) if is_field(name) => Ok(Some(Self::Field(name.clone()))),
+            _ => Err(format!(
+                "time is \"stored\", \"device\" or a field of the message such as \"body.ts\" or \"properties.ts\", \
+                 not {text:?}"
+            )),
+        }
+    }
+
+    pub fn field(&self) -> Option<&Name> {
+        match self {
+            Self::Device => None,
+            Self::Field(name) => Some(name),
+        }
+    }
+
+    /// The event time; `None` if the protocol carried none. `body` looks up a name that begins with `body`.
+    ///
+    /// # Errors
+    /// The message has a time that cannot be read, or lacks the field.
+    pub fn read<'a>(
+        &self,
+        telemetry: &'a Telemetry,
+        body: impl FnOnce(&Name) -> Value<'a>,
+    ) -> Result<Option<Timestamp>, TimeError> {
+        let Self::Field(name) = self else {
+            return match telemetry.device_time {
+                Some(at) => Ok(Some(at)),
+                None => from_properties(&telemetry.properties),
+            };
+        };
+        let value = match name.steps.as_slice() {
+            [first, wanted] if first == "properties" => Value::of_text(property(&telemetry.properties, wanted)),
+            _ => body(name),
+        };
+        match &value {
+            Value::Null => Err(TimeError::Missing),
+            Value::Text(text) => parse_field(text.trim()).map(Some),
+            Value::Number(_) => parse_field(&value.to_json()).map(Some),
+            _ => Err(TimeError::Malformed),
+        }
+    }
+
+    /// Explains an error of [`Self::read`].
+    pub fn describe(&self, error: TimeError) -> String {
+        match self {
+            Self::Device => format!("the time property of the message {error}"),
+            Self::Field(name) => format!("{name} {error}"),
+        }
+    }
+}
+
+/// The device's time in the properties of a message; `None` if they have none.
+///
+/// # Errors
+/// They have time properties, and none is readable.
+pub fn from_properties(properties: &[(String, String)]) -> Result<Option<Timestamp>, TimeError> {
+    let mut result = Ok(None);
+    for name in TIME_PROPERTIES {
+        let Some(text) = property(properties, name).map(str::trim) else {
+            continue;
+        };
+        let parsed = match name {
+            DEVICE_TIME_PROPERTY => Timestamp::from_number(text).or_else(|| parse_rfc3339(text)),
+            _ => parse_azure(text),
+        };
+        match parsed {
+            Some(at) => return Ok(Some(at)),
+            None => result = Err(TimeError::Malformed),
+        }
+    }
+    result
+}
+
+/// Azure defines its creation time as UTC, so the time zone may be left out.
+pub fn parse_azure(text: &str) -> Option<Timestamp> {
+    let text = text.trim();
+    Timestamp::from_number(text)
+        .or_else(|| parse_rfc3339(text))
+        .or_else(|| {
+            let at = NaiveDateTime::parse_from_str(&text.replacen(' ', "T", 1), "%Y-%m-%dT%H:%M:%S%.f").ok()?;
+            u64::try_from(at.and_utc().timestamp_millis()).ok().map(Timestamp)
+        })
+}
+
+fn parse_field(text: &str) -> Result<Timestamp, TimeError> {
+    match Timestamp::from_number(text) {
+        Some(at) if PLAUSIBLE_EPOCH_MS.contains(&at.0) => Ok(at),
+        Some(_) => Err(TimeError::Implausible),
+        None => parse_rfc3339(text).ok_or(TimeError::Malformed),
+    }
+}
+
+fn parse_rfc3339(text: &str) -> Option<Timestamp> {
+    let at = DateTime::parse_from_rfc3339(text).ok()?;
+    u64::try_from(at.timestamp_millis()).ok().map(Timestamp)
+}
+
+fn property<'a>(properties: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
+    let found = properties.iter().find(|(name, _)| name == wanted);
+    found.map(|(_, value)| value.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const AT: Timestamp = Timestamp(1_795_000_000_250);
+
+    #[test]
+    fn a_field_is_read_or_rejected_and_never_guessed() {
+        let (source, telemetry) = (TimeSource::parse("body.ts").unwrap().unwrap(), Telemetry::default());
+        for (given, expected) in [
+            (json!("2026-11-18T11:06:40.250Z"), Ok(AT)),
+            (json!("2026-11-18 12:06:40.25+01:00"), Ok(AT)),
+            (json!(1_795_000_000), Ok(Timestamp(1_795_000_000_000))),
+            (json!(1_795_000_000.25), Ok(AT)),
+            (json!(1_795_000_000_250_u64), Ok(AT)),
+            (json!("1795000000250"), Ok(AT)),
+            (json!(1_795_000_000_250_000_000_u64), Ok(AT)),
+            (json!(null), Err(TimeError::Missing)),
+            (json!("2026-11-18T11:06:40"), Err(TimeError::Malformed)),
+            (json!("11/12/2026 10:00"), Err(TimeError::Malformed)),
+            (json!(-5), Err(TimeError::Malformed)),
+            (json!(true), Err(TimeError::Malformed)),
+            (json!(0), Err(TimeError::Implausible)),
+            (json!(86_400_000), Err(TimeError::Implausible)),
+            (json!(20_261_118), Err(TimeError::Implausible)),
+            (json!(202_611_181_106_u64), Err(TimeError::Implausible)),
+            (json!("20261118110640"), Err(TimeError::Implausible)),
+        ] {
+            let read = source.read(&telemetry, |_| Value::of_json(Some(&given)));
+            assert_eq!(read, expected.map(Some), "{given}");
+        }
+    }
+
+    #[test]
+    fn properties_carry_the_device_time() {
+        for (name, text, expected) in [
+            (AZURE_TIME_PROPERTY, "2026-11-18T11:06:40.2500000Z", Ok(Some(AT))),
+            (AZURE_TIME_PROPERTY, "2026-11-18T11:06:40.250", Ok(Some(AT))),
+            (AZURE_TIME_PROPERTY, "1795000000250", Ok(Some(AT))),
+            (AZURE_TIME_PROPERTY, "yesterday", Err(TimeError::Malformed)),
+            (DEVICE_TIME_PROPERTY, "2026-11-18T11:06:40", Err(TimeError::Malformed)),
+            ("ts", "1795000000250", Ok(None)),
+        ] {
+            let properties = [(name.to_owned(), text.to_owned())];
+            assert_eq!(from_properties(&properties), expected, "{name} = {text}");
+        }
+    }
+
+    #[test]
+    fn only_fields_of_the_message_are_time_sources() {
+        for valid in ["stored", "device", "body.meta.ts", "properties.ts"] {
+            assert!(TimeSource::parse(valid).is_ok(), "{valid}");
+        }
+        for invalid in ["", "ts", "body", "tags.ts", "body.a, body.b", "body.ts * 1000"] {
+            assert!(TimeSource::parse(invalid).is_err(), "{invalid}");
+        }
+    }
+}
