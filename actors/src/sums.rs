@@ -48,11 +48,6 @@ impl Sums {
         })
     }
 
-    /// A value that came after the others.
-    pub fn add(&mut self, at: Timestamp, value: f64) {
-        *self = self.and(&Self::of(at, value));
-    }
-
     /// Both together; `later` came after these.
     #[must_use]
     pub fn and(&self, later: &Self) -> Self {

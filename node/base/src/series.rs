@@ -129,19 +129,23 @@ impl Series {
         }
     }
 
-    /// Values come in the order of their times; what is out of order counts where the series has got to.
+    /// Values may come in any order.
     pub fn add(&mut self, at: Timestamp, value: f64) {
         if !value.is_finite() || at < self.plan.from || at >= self.plan.to {
             return;
         }
         let begin = Timestamp(at.0 / self.plan.step_ms * self.plan.step_ms);
-        match self.points.last_mut() {
-            Some(point) if point.at >= begin => point.of.add(at, value),
-            _ => self.points.push(Point {
-                at: begin,
-                of: Sums::of(at, value),
-                is_filled: false,
-            }),
+        let of = Sums::of(at, value);
+        match self.points.binary_search_by_key(&begin, |point| point.at) {
+            Ok(index) => self.points[index].of = self.points[index].of.beside(&of),
+            Err(index) => self.points.insert(
+                index,
+                Point {
+                    at: begin,
+                    of,
+                    is_filled: false,
+                },
+            ),
         }
     }
 
@@ -202,6 +206,16 @@ mod tests {
             (Timestamp(1_000), 3, 1.0, 2.0, 5.0)
         );
         assert_eq!((of.min, of.max), (-4.0, 5.0));
+    }
+
+    #[test]
+    fn values_may_come_in_any_order() {
+        let points = series(&[(3_500, 4.0), (1_900, 2.0), (1_100, 1.0), (3_000, 3.0), (1_500, 9.0)]).points(Fill::None);
+        let found: Vec<_> = points
+            .iter()
+            .map(|point| (point.at.0, point.of.first, point.of.last))
+            .collect();
+        assert_eq!(found, [(1_000, 1.0, 2.0), (3_000, 3.0, 4.0)]);
     }
 
     #[test]

@@ -1,21 +1,24 @@
 //! Telemetry as series of aggregates: for charts, and for people who want to know how warm it was.
 
+mod builder;
+
 use std::time::Duration;
 
 use actix_web::HttpResponse;
+use actors::event_time::TimeSource;
 use actors::expr::{Name, Root, Words};
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use actors::wire::duration;
-use cluster::api::{TelemetryQuery, TelemetryRow};
+use cluster::api::TelemetryQuery;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
 use node_base::clock::now;
-use node_base::series::{Fill, Plan, Point, Series, POINTS_MAX};
+use node_base::series::{Fill, Plan, Point, POINTS_MAX};
 use node_base::stamp;
 use serde::Serialize;
-use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
+use self::builder::SeriesBuilder;
 use super::context::Context;
 use super::problem::{Ask, Kind, Problem};
 use super::respond::bad_param;
@@ -29,6 +32,8 @@ const MESSAGES_MAX: u64 = 2_000_000;
 /// Devices that are read at a time.
 const AT_ONCE: usize = 4;
 const PAGE_ROWS: u32 = 1_000;
+/// By event time, messages that were stored so long before `from` are read too: device clocks may be ahead.
+const CLOCK_AHEAD: Duration = Duration::from_secs(5 * 60);
 const POINTS_DEFAULT: u64 = 300;
 const PERIOD_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -54,6 +59,12 @@ pub struct SeriesView {
     points: Vec<SeriesPoint>,
     /// Messages that have something there which is no number.
     not_numbers: u64,
+    /// With `time`: messages that have the value and were left out because their time is unreadable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreadable_times: Option<u64>,
+    /// Why the series is empty or incomplete, such as a misspelt value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hint: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -86,6 +97,10 @@ pub struct SeriesParams {
     fill: Option<String>,
     /// Only messages of this stream.
     stream: Option<String>,
+    /// The time of each value: `stored` (the default), `device`, or a field of the message such as `body.ts`.
+    time: Option<String>,
+    /// With `time`: read only messages that were stored at most so long after `to`. Default: all.
+    late: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     timeout_ms: Option<String>,
 }
@@ -96,6 +111,10 @@ struct Question {
     plan: Plan,
     fill: Fill,
     stream: Option<String>,
+    /// `None`: the time of storing.
+    time: Option<TimeSource>,
+    /// The messages to read, by the time of storing.
+    stored: (Timestamp, Option<Timestamp>),
 }
 
 #[utoipa::path(get, path = "/api/v1/telemetry-series", tag = "telemetry", operation_id = "getTelemetrySeries",
@@ -104,29 +123,18 @@ struct Question {
 pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
     let question = read(&context)?;
     context.page_room().await?;
-    let Question {
-        devices, plan, fill, ..
-    } = &question;
+    let Question { devices, plan, .. } = &question;
     let left = std::cell::Cell::new(MESSAGES_MAX);
     let series = futures::stream::iter(devices)
         .map(|device| series_of(&context, device, &question, &left))
         .buffered(AT_ONCE)
         .try_collect::<Vec<_>>()
         .await?;
-    let series = series
-        .into_iter()
-        .flatten()
-        .map(|(device, value, series, not_numbers)| SeriesView {
-            device,
-            value,
-            points: series.points(*fill).iter().map(SeriesPoint::from).collect(),
-            not_numbers,
-        });
     Ok(HttpResponse::Ok().json(SeriesList {
         from: stamp::text(plan.from),
         to: stamp::text(plan.to),
         step: duration::show(Duration::from_millis(plan.step_ms)),
-        series: series.collect(),
+        series: series.into_iter().flatten().collect(),
     }))
 }
 
@@ -148,6 +156,7 @@ fn read(context: &Context) -> Result<Question, Problem> {
     let pairs = super::context::params::<Vec<(String, String)>>(&context.request)?;
     let (mut devices, mut values) = (Vec::new(), Vec::new());
     let (mut from, mut to, mut step, mut points, mut fill, mut stream) = (None, None, None, None, None, None);
+    let (mut time, mut late) = (None, None);
     for (name, text) in pairs {
         let slot = match name.as_str() {
             "device" => {
@@ -165,8 +174,10 @@ fn read(context: &Context) -> Result<Question, Problem> {
             "points" => &mut points,
             "fill" => &mut fill,
             "stream" => &mut stream,
+            "time" => &mut time,
+            "late" => &mut late,
             _ => {
-                let known = "device, value, from, to, step, points, fill, stream";
+                let known = "device, value, from, to, step, points, fill, stream, time, late";
                 let detail = format!("there is no parameter {name:?}; there are {known}");
                 return Err(Problem::new(Kind::BadParameter, detail).with("parameter", name));
             }
@@ -189,12 +200,31 @@ fn read(context: &Context) -> Result<Question, Problem> {
     let fill = fill.map_or(Ok(Fill::default()), |text: String| {
         Fill::named(&text).ok_or_else(|| bad_param("fill", &text, "none, previous or linear"))
     })?;
+    let plan = plan((from, to), (step, points))?;
+    let invalid = |name: &'static str, why: String| Problem::new(Kind::BadParameter, why).with("parameter", name);
+    let time = time.map_or(Ok(None), |text: String| TimeSource::parse(&text));
+    let time = time.map_err(|why| invalid("time", why))?;
+    let late = late.map(|text: String| duration::parse(&text)).transpose();
+    let late = late.map_err(|why| invalid("late", why))?;
+    let stored = match (&time, late) {
+        (None, None) => (plan.from, Some(plan.to)),
+        (None, Some(_)) => return Err(invalid("late", "late needs time=device or a time field".to_owned())),
+        (Some(_), late) => {
+            let late_ms = late.map(|late| u64::try_from(late.as_millis()).unwrap_or(u64::MAX));
+            (
+                before(plan.from, CLOCK_AHEAD),
+                late_ms.map(|ms| plan.to.plus_millis(ms)),
+            )
+        }
+    };
     Ok(Question {
         devices,
         values,
-        plan: plan((from, to), (step, points))?,
+        plan,
         fill,
         stream,
+        time,
+        stored,
     })
 }
 
@@ -250,66 +280,40 @@ fn before(at: Timestamp, ago: Duration) -> Timestamp {
     Timestamp(at.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// Device, value, its series, and how often something else stood there.
-type Told = (String, String, Series, u64);
-
 async fn series_of(
     context: &Context,
     device: &DeviceKey,
     question: &Question,
     left: &std::cell::Cell<u64>,
-) -> Result<Vec<Told>, Problem> {
-    let told = |name: &Name| {
-        let value = name.to_string();
-        (device.device.to_string(), value, Series::new(question.plan), 0)
-    };
-    let mut all: Vec<Told> = question.values.iter().map(told).collect();
+) -> Result<Vec<SeriesView>, Problem> {
+    let mut builder = SeriesBuilder::new(question);
     let ask = |after_seq, from| {
         let query = TelemetryQuery {
             after_seq,
             from,
-            to: Some(question.plan.to),
+            to: question.stored.1,
             limit: PAGE_ROWS,
         };
         context.finish(context.app.backend.telemetry(device, query, context.left()), Ask::Read)
     };
-    let mut from = Some(question.plan.from);
+    let mut from = Some(question.stored.0);
     let mut page = ask(0, from).await?;
     loop {
         left.set(left.get().checked_sub(page.rows.len() as u64).ok_or_else(|| {
-            let detail = format!("there are more than {MESSAGES_MAX} messages between from and to; ask for less");
+            let detail = match question.stored.1 {
+                Some(_) => format!("there are more than {MESSAGES_MAX} messages between from and to; ask for less"),
+                None => format!("more than {MESSAGES_MAX} messages were stored since from; limit them with late"),
+            };
             Problem::new(Kind::BadParameter, detail).with("parameter", "from")
         })?);
         let Some(next) = page.next else {
-            add(&mut all, &page.rows, question);
-            return Ok(all);
+            builder.add(&page.rows);
+            return Ok(builder.finish(device.device.as_str()));
         };
         // Once the beginning is found, the shard need not search for it again.
         from = from.filter(|_| page.rows.is_empty());
         // The shard reads the next page meanwhile.
-        let (following, ()) = futures::join!(ask(next, from), async { add(&mut all, &page.rows, question) });
+        let (following, ()) = futures::join!(ask(next, from), async { builder.add(&page.rows) });
         page = following?;
-    }
-}
-
-fn add(all: &mut [Told], rows: &[TelemetryRow], question: &Question) {
-    let is_meant = |row: &&TelemetryRow| {
-        let stream = question.stream.as_ref();
-        row.enqueued_at >= question.plan.from && stream.is_none_or(|stream| *stream == row.telemetry.stream)
-    };
-    for row in rows.iter().filter(is_meant) {
-        let Ok(body) = serde_json::from_slice::<Value>(&row.telemetry.body) else {
-            continue;
-        };
-        for ((_, _, series, not_numbers), name) in all.iter_mut().zip(&question.values) {
-            let found = actors::expr::lookup(&body, &name.steps[1..]);
-            match found {
-                None | Some(Value::Null) => {}
-                Some(Value::Number(number)) => series.add(row.enqueued_at, number.as_f64().unwrap_or(f64::NAN)),
-                // As switches are drawn.
-                Some(Value::Bool(is)) => series.add(row.enqueued_at, f64::from(u8::from(*is))),
-                Some(_) => *not_numbers += 1,
-            }
-        }
     }
 }

@@ -22,6 +22,11 @@ const SPANS = [
   ['-30d', '30 days'],
 ] as const;
 
+const TIMES = [
+  ['stored', 'when stored'],
+  ['device', 'device time'],
+] as const;
+
 const POINTS = 300;
 const LINES_MAX = 6;
 const OFTEN_MS = 5_000;
@@ -35,19 +40,21 @@ export function Telemetry({ device }: { device: Device }) {
   const { id } = device;
   const [span, setSpan] = useWord('span', '-2h');
   const [value, setValue] = useWord('value');
+  const [time, setTime] = useWord('time', 'stored');
   const { rows, isLoading, problem } = useLatest(device);
   // The series are asked for before the table is drawn.
   const drawn = useDeferredValue(rows);
   const known = useMemo(() => numbers(rows), [rows]);
   const values = (value ? value.split(',') : known).slice(0, LINES_MAX);
-  const query = { device: id, value: values, from: span, points: POINTS };
+  const query = { device: id, value: values, from: span, points: POINTS, time };
   const asked = { path: '/api/v1/telemetry-series', query };
   const series = useAsk<{ series: Series[] }>(values.length > 0 ? asked : null, span.endsWith('d') || span === '-24h' ? SELDOM_MS : OFTEN_MS);
-  const command = `holdfast device series ${word(id)} ${values.map((value) => `--value ${word(value)}`).join(' ')} --from ${span}`;
+  const command = `holdfast device series ${word(id)} --value ${word(values.join(','))} --from ${span}${time === 'stored' ? '' : ` --time ${word(time)}`}`;
   return (
     <>
       <p className="bar">
         <Choice label="The last" value={span} among={SPANS} set={setSpan} />
+        <Choice label="Time" value={time} among={TIMES} set={setTime} />
         {known.length > 1 && (
           <Choice label="Value" value={value} among={[['', 'all'], ...known.map((path) => [path, path] as const)]} set={setValue} />
         )}

@@ -47,6 +47,12 @@ pub struct SeriesOf {
     /// Only messages of this stream
     #[arg(long)]
     stream: Option<String>,
+    /// The time of each value: stored, device, or a field of the message such as body.ts [default: stored]
+    #[arg(long, value_name = "SOURCE")]
+    time: Option<String>,
+    /// With --time: read only messages that were stored at most so long after --to [default: all]
+    #[arg(long, value_name = "DURATION", requires = "time")]
+    late: Option<String>,
     #[command(flatten)]
     target: Target,
 }
@@ -69,6 +75,8 @@ impl SeriesOf {
             ("points", points),
             ("fill", Some(fill.to_owned())),
             ("stream", self.stream),
+            ("time", self.time),
+            ("late", self.late),
         ]);
         let devices: Vec<String> = self.ids.iter().map(|id| format!("device={}", escape(id))).collect();
         let path = format!("/api/v1/telemetry-series{more}&{}", devices.join("&"));
@@ -89,8 +97,11 @@ impl SeriesOf {
             }
         }
         for series in answer["series"].as_array().into_iter().flatten() {
+            let (device, value) = (shown(&series["device"]), shown(&series["value"]));
+            if let Some(hint) = series["hint"].as_str() {
+                output::warn(&format!("{device}: {hint}"));
+            }
             if let Some(count @ 1..) = series["not_numbers"].as_u64() {
-                let (device, value) = (shown(&series["device"]), shown(&series["value"]));
                 output::warn(&format!("{device}: {value} is no number in {count} messages"));
             }
         }

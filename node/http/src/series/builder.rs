@@ -1,0 +1,158 @@
+//! Builds the series of one device from its stored messages, and explains a series that is empty or incomplete.
+
+use std::collections::BTreeSet;
+
+use actors::event_time::TimeError;
+use actors::expr::{self, lookup};
+use actors::time::Timestamp;
+use cluster::api::TelemetryRow;
+use node_base::series::Series;
+use serde_json::Value;
+
+use super::{Question, SeriesPoint, SeriesView};
+
+/// Messages that are searched for the names that a hint suggests.
+const SAMPLED_MESSAGES_MAX: u64 = 20;
+const SUGGESTIONS_MAX: usize = 12;
+const SUGGESTION_BYTES_MAX: usize = 100;
+
+struct ValueSeries {
+    series: Series,
+    /// Messages that have the value, of any type and at any time.
+    present: u64,
+    not_numbers: u64,
+    unreadable_times: u64,
+}
+
+pub(super) struct SeriesBuilder<'a> {
+    question: &'a Question,
+    /// In the order of the query's values.
+    values: Vec<ValueSeries>,
+    messages: u64,
+    /// The names of numbers in the first messages.
+    suggestions: BTreeSet<String>,
+    time_error: Option<TimeError>,
+}
+
+impl<'a> SeriesBuilder<'a> {
+    pub fn new(question: &'a Question) -> Self {
+        let values = question.values.iter().map(|_| ValueSeries {
+            series: Series::new(question.plan),
+            present: 0,
+            not_numbers: 0,
+            unreadable_times: 0,
+        });
+        Self {
+            question,
+            values: values.collect(),
+            messages: 0,
+            suggestions: BTreeSet::new(),
+            time_error: None,
+        }
+    }
+
+    pub fn add(&mut self, rows: &[TelemetryRow]) {
+        let question = self.question;
+        let is_selected = |row: &&TelemetryRow| {
+            let stream = question.stream.as_ref();
+            row.enqueued_at >= question.stored.0 && stream.is_none_or(|stream| *stream == row.telemetry.stream)
+        };
+        for row in rows.iter().filter(is_selected) {
+            self.messages += 1;
+            let Ok(body) = serde_json::from_slice::<Value>(&row.telemetry.body) else {
+                continue;
+            };
+            if self.messages <= SAMPLED_MESSAGES_MAX {
+                collect_numbers("body", &body, &mut self.suggestions);
+            }
+            let time = self.time_of(row, &body);
+            for (value, name) in self.values.iter_mut().zip(&question.values) {
+                let number = match lookup(&body, &name.steps[1..]) {
+                    None | Some(Value::Null) => continue,
+                    Some(Value::Number(number)) => number.as_f64(),
+                    // As switches are drawn.
+                    Some(Value::Bool(is)) => Some(f64::from(u8::from(*is))),
+                    Some(_) => None,
+                };
+                value.present += 1;
+                match (time, number) {
+                    (Err(error), _) => {
+                        value.unreadable_times += 1;
+                        self.time_error = Some(error);
+                    }
+                    (Ok(at), Some(number)) => value.series.add(at, number),
+                    (Ok(at), None) => {
+                        value.not_numbers += u64::from((question.plan.from..question.plan.to).contains(&at))
+                    }
+                }
+            }
+        }
+    }
+
+    fn time_of(&self, row: &TelemetryRow, body: &Value) -> Result<Timestamp, TimeError> {
+        let Some(source) = &self.question.time else {
+            return Ok(row.enqueued_at);
+        };
+        let own = source.read(&row.telemetry, |name| {
+            expr::Value::of_json(lookup(body, &name.steps[1..]))
+        })?;
+        Ok(own.unwrap_or(row.enqueued_at))
+    }
+
+    pub fn finish(mut self, device: &str) -> Vec<SeriesView> {
+        let question = self.question;
+        let values = std::mem::take(&mut self.values).into_iter().zip(&question.values);
+        let views = values.map(|(value, name)| SeriesView {
+            device: device.to_owned(),
+            value: name.to_string(),
+            hint: self.hint(&name.to_string(), &value),
+            not_numbers: value.not_numbers,
+            unreadable_times: question.time.as_ref().map(|_| value.unreadable_times),
+            points: value
+                .series
+                .points(question.fill)
+                .iter()
+                .map(SeriesPoint::from)
+                .collect(),
+        });
+        views.collect()
+    }
+
+    fn hint(&self, name: &str, value: &ValueSeries) -> Option<String> {
+        if self.messages == 0 {
+            let of_stream = if self.question.stream.is_some() {
+                " of this stream"
+            } else {
+                ""
+            };
+            return Some(format!("no messages{of_stream} were stored in this period"));
+        }
+        if value.present == 0 {
+            let known: Vec<&str> = self.suggestions.iter().map(String::as_str).collect();
+            return Some(match known.is_empty() {
+                true => format!("no message has {name}"),
+                false => format!("no message has {name}; messages have {}", known.join(", ")),
+            });
+        }
+        let (source, error) = self.question.time.as_ref().zip(self.time_error)?;
+        let count = value.unreadable_times;
+        (count > 0).then(|| format!("{count} messages with {name} were left out: {}", source.describe(error)))
+    }
+}
+
+fn collect_numbers(name: &str, value: &Value, found: &mut BTreeSet<String>) {
+    if found.len() >= SUGGESTIONS_MAX || name.len() > SUGGESTION_BYTES_MAX {
+        return;
+    }
+    match value {
+        Value::Number(_) | Value::Bool(_) => {
+            found.insert(name.to_owned());
+        }
+        Value::Object(members) => {
+            for (key, member) in members {
+                collect_numbers(&format!("{name}.{key}"), member, found);
+            }
+        }
+        _ => {}
+    }
+}
