@@ -39,6 +39,8 @@ impl Level {
     pub const UNEVALUATED: Self = Self(2);
     /// The catalog stores tables of more than 1 MiB.
     pub const LARGE_TABLES: Self = Self(2);
+    /// Rules take the event time from a field of the message.
+    pub const TIME_FIELDS: Self = Self(2);
     /// Devices keep a list of their rejected messages.
     pub const REJECTIONS: Self = Self(2);
     /// Nodes vouch for the groups that they lead.

@@ -15,6 +15,10 @@ use serde_json::{json, Value};
 
 #[path = "alarms/edits.rs"]
 mod edits;
+#[path = "alarms/event_time.rs"]
+mod event_time;
+#[path = "alarms/event_time_model.rs"]
+mod event_time_model;
 #[path = "alarms/groups.rs"]
 mod groups;
 #[path = "alarms/jobs.rs"]
@@ -438,7 +442,7 @@ fn a_device_that_was_away_replays_its_own_time() {
     let tell = |story: &mut Story, minute: u64, t: f64| {
         story.tell("", json!({ "t": t }), Some(yesterday.plus_millis(minute * MIN)));
     };
-    for (minute, t) in [(0, 20.0), (5, 99.0), (11, 20.0)] {
+    for (minute, t) in [(0, 20.0), (5, 99.0), (10, 20.0)] {
         tell(&mut story, minute, t);
     }
     assert_eq!(story.changes(), [""; 0], "the first window may still get something");

@@ -133,6 +133,15 @@ impl Expr {
         compares
     }
 
+    /// Whether it needs the value before the last one.
+    pub fn uses_previous(&self) -> bool {
+        let mut uses = false;
+        self.0.each_fact(&mut |node| {
+            uses |= matches!(node, Node::Aggregate(Aggregate::Lag | Aggregate::Changed, ..));
+        });
+        uses
+    }
+
     /// What can be judged by the device alone, and the rest; each is true of everything where it is `None`.
     pub fn apart(self) -> (Option<Self>, Option<Self>) {
         let terms = match self.0 {

@@ -119,7 +119,7 @@ fn judge_group(
     let (mut state, mut memo) = (state.clone(), Memo::default());
     let mut judge = Judge::new(&mut memo, (key, &mut state), (rules, &policy.steps), now);
     if !verdict.is_gone {
-        judge.live(rule, verdict.into());
+        judge.apply_group_verdict(rule, verdict);
     } else if judge.track(&rule.name).is_some() {
         judge.leave(&rule.name, "no device is in the group any more");
     }

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::action::{self, Action};
 use super::{Doubts, Severity, SkipCounters};
+use crate::event_time::TimeSource;
 use crate::expr::{Expr, Gathered, Name, Root, Words};
 use crate::wire::duration;
 
@@ -16,12 +17,13 @@ pub(super) const RULES_PER_DEVICE_MAX: usize = 32;
 const ACTIONS_MAX: usize = 8;
 /// Parts of a window, times what is gathered in each.
 const SUMS_MAX: u64 = 120;
-const PANES_MAX: u64 = 60;
+pub(super) const PANES_MAX: u64 = 60;
 const LETS_MAX: usize = 16;
 /// How often a rule may read through what it is given.
 const WEIGHT_MAX: usize = 256;
 /// Values that an alarm tells.
 const SHOWN_MAX: usize = 8;
+const LATE_MS_DEFAULT: u64 = 60_000;
 pub(super) const DAY_MS: u64 = 86_400_000;
 
 /// What a rule looks at.
@@ -44,14 +46,6 @@ enum Mode {
     Off,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Clock {
-    #[default]
-    Stored,
-    Device,
-}
-
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Given {
@@ -71,8 +65,7 @@ struct Given {
     latch: bool,
     #[serde(default)]
     mode: Mode,
-    #[serde(default)]
-    time: Clock,
+    time: Option<String>,
     late: Option<String>,
     early: Option<String>,
     #[serde(default)]
@@ -128,7 +121,11 @@ pub struct Rule {
     pub severity: Severity,
     pub(super) latch: bool,
     pub shadow: bool,
-    /// Windows go by the device's own time, which may be so late.
+    /// The source of the event time; `None`: the rule uses the time of storing.
+    pub time: Option<TimeSource>,
+    /// Whether it uses `lag` or `changed`.
+    pub(super) uses_previous: bool,
+    /// How long it waits for readings that arrive out of order.
     pub(super) late_ms: Option<u64>,
     /// … and so far ahead; beyond, a message is taken to bear no time.
     pub(super) early_ms: u64,
@@ -299,7 +296,22 @@ impl Rule {
         }
         let late = given.late.as_deref().map(|text| between("late", text, 0, DAY_MS));
         let late = late.transpose()?;
-        let late_ms = (given.time == Clock::Device).then(|| late.unwrap_or(60_000));
+        let hold_ms = given
+            .hold
+            .map_or(Ok(0), |text| between("hold", &text, 0, 30 * DAY_MS))?;
+        let time = given.time.as_deref().map_or(Ok(None), TimeSource::parse)?;
+        let reads_telemetry = given.on == On::Telemetry && silent_ms.is_none();
+        if !reads_telemetry && time.as_ref().is_some_and(|source| source.field().is_some()) {
+            return Err("time names a field, which needs on = \"telemetry\" and no silent".to_owned());
+        }
+        let parts = || raise.iter().chain(&clear).chain(shown.iter().map(|(_, part)| part));
+        let uses_previous = parts().any(Expr::uses_previous);
+        let late_ms = time.as_ref().map(|_| match window {
+            Window::None if hold_ms == 0 && silent_ms.is_none() => late.unwrap_or(0),
+            // The reorder buffer keeps only the values that aggregates gather.
+            Window::Last(_) if parts().any(|part| message_value(part).is_some()) => 0,
+            _ => late.unwrap_or(LATE_MS_DEFAULT),
+        });
         let panes = match window {
             Window::None | Window::Session { .. } => 1,
             Window::Hopping { size_ms, hop_ms } if per.is_some() => {
@@ -320,8 +332,8 @@ impl Rule {
             Severity::named(text.trim()).ok_or(format!("severity is one of {known}, and not {text:?}"))
         });
         let (then, after) = (actions("then", given.then)?, actions("after", given.after)?);
-        if (late.is_some() || given.early.is_some()) && given.time == Clock::Stored {
-            let reason = "late is for time = \"device\", and so is early: by the time of storing nothing is either";
+        if (late.is_some() || given.early.is_some()) && time.is_none() {
+            let reason = "late is for time = \"device\" or a time field, and so is early";
             return Err(reason.to_owned());
         }
         let rule = Self {
@@ -335,12 +347,12 @@ impl Rule {
             raise,
             clear,
             silent_ms,
-            hold_ms: given
-                .hold
-                .map_or(Ok(0), |text| between("hold", &text, 0, 30 * DAY_MS))?,
+            hold_ms,
             severity: severity.transpose()?.unwrap_or_default(),
             latch: given.latch,
             shadow: given.mode == Mode::Shadow,
+            time: time.filter(|_| reads_telemetry),
+            uses_previous,
             late_ms,
             early_ms: between("early", given.early.as_deref().unwrap_or("5m"), 0, DAY_MS)?,
             shown,
@@ -394,7 +406,8 @@ impl Rule {
         let shown = self.shown.iter().map(|(_, part)| part);
         let gathered = self.gathered.iter().map(|gathered| &gathered.of);
         let names = conditions.chain(shown).chain(gathered).flat_map(Expr::names);
-        names.chain(self.per.clone()).collect()
+        let time = self.time.as_ref().and_then(TimeSource::field).cloned();
+        names.chain(self.per.clone()).chain(time).collect()
     }
 
     /// Those members of a body that names lead into; `None`: somebody wants all of it.
@@ -467,17 +480,21 @@ fn check_window(key: &str, part: &Expr, window: &mut Window) -> Result<(), Strin
         *window = Window::Last(2);
     }
     let is_timed = matches!(window, Window::Hopping { .. } | Window::Session { .. });
-    let of_message = |(text, fact): &(String, Expr)| {
-        let is = !fact.has_aggregates() && fact.names().iter().any(|name| name.root == Root::Event);
-        is.then(|| text.clone())
-    };
-    match part.facts().iter().find_map(of_message).filter(|_| is_timed) {
+    match message_value(part).filter(|_| is_timed) {
         Some(text) => Err(format!(
             "{key}: `{text}` is a value of one message, and a window holds many; write avg({text}), max({text}) or \
              last({text})"
         )),
         None => Ok(()),
     }
+}
+
+/// The first value of a message that `part` uses outside of an aggregate.
+fn message_value(part: &Expr) -> Option<String> {
+    let is_of_message =
+        |fact: &Expr| !fact.has_aggregates() && fact.names().iter().any(|name| name.root == Root::Event);
+    let found = part.facts().into_iter().find(|(_, fact)| is_of_message(fact));
+    found.map(|(text, _)| text)
 }
 
 fn actions(key: &str, given: Vec<action::Given>) -> Result<Vec<Action>, String> {

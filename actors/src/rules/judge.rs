@@ -3,6 +3,9 @@
 //! Each step is decided on the device as it is after the one before, and becomes an event.
 
 mod edits;
+mod event_time;
+mod event_windows;
+mod reorder;
 mod windows;
 
 use serde_json::json;
@@ -57,9 +60,13 @@ pub fn follow_after_outages(
     if is_asked || happened.iter().any(changes_whom_it_concerns) {
         judge.reconsider();
     }
+    if happened.len() > 1 && judge.rules.all.iter().any(|rule| rule.time.is_some()) {
+        judge.see_batch(happened);
+        return judge.events;
+    }
     for event in happened {
         if let Some((on, seen)) = Seen::of(event, judge.rules) {
-            judge.see(on, &seen);
+            judge.see(on, &seen, |_, _| true);
         }
     }
     judge.events
@@ -160,10 +167,11 @@ impl<'a> Judge<'a> {
         (passed < for_ms).then(|| self.now.plus_millis(for_ms - passed))
     }
 
-    fn see(&mut self, on: On, seen: &Seen<'_>) {
+    /// Evaluates the rules that `is_selected` accepts, given their index.
+    fn see(&mut self, on: On, seen: &Seen<'_>, is_selected: impl Fn(usize, &Rule) -> bool) {
         let rules = self.rules;
         for (place, rule) in rules.all.iter().enumerate() {
-            if rule.on != on || rule.is_aside() {
+            if !is_selected(place, rule) || rule.on != on || rule.is_aside() {
                 continue;
             }
             let _guard = Guard(rule);
@@ -189,7 +197,12 @@ impl<'a> Judge<'a> {
                 self.heard(rule);
             } else if rule.window == Window::None {
                 let verdict = Verdict::of(rule, &scene, false, alarm);
-                self.live(rule, verdict);
+                if rule.time.is_none() {
+                    self.live(rule, verdict);
+                } else {
+                    let shown = reorder::shown_numbers(rule, &scene);
+                    self.add_reading(rule, seen, verdict, &shown);
+                }
             } else {
                 let values = rule
                     .gathered
@@ -290,6 +303,7 @@ impl<'a> Judge<'a> {
     /// What time has brought to one rule.
     fn look(&mut self, rule: &Rule) {
         match rule.window {
+            _ if rule.time.is_some() => self.advance_event_time(rule),
             Window::Hopping { size_ms, hop_ms } => self.end_windows(rule, (size_ms, hop_ms)),
             Window::Session { gap_ms } => {
                 let heard_at = self.track(&rule.name).and_then(|track| track.head.heard_at);
@@ -320,6 +334,8 @@ impl<'a> Judge<'a> {
             }
         }
         match self.alarm(&rule.name).cloned() {
+            // The watermark ends its hold.
+            Some(alarm) if alarm.raised_at.is_none() && rule.time.is_some() => {}
             Some(alarm) if alarm.raised_at.is_none() => {
                 let verdict = Verdict {
                     raise: Some(true),
@@ -398,9 +414,12 @@ impl<'a> Judge<'a> {
 
     /// What a verdict does to the rule's alarm.
     pub fn live(&mut self, rule: &Rule, verdict: Verdict) {
-        let now = self.now;
+        let now = verdict.at.unwrap_or(self.now);
         let open = self.alarm(&rule.name);
-        let is_held = |alarm: &Alarm| self.left(alarm.since, rule.hold_ms).is_none();
+        let is_held = |alarm: &Alarm| match verdict.at {
+            Some(at) => alarm.since.plus_millis(rule.hold_ms) <= at,
+            None => self.left(alarm.since, rule.hold_ms).is_none(),
+        };
         let is_true = verdict.raise == Some(true);
         let change = match open {
             None if !is_true || !self.has_room(&rule.name) => return,
@@ -435,7 +454,7 @@ impl<'a> Judge<'a> {
             Change::Raised => alarm.raised_at = Some(now),
             Change::Returned => alarm.over_at = None,
             Change::Latched => alarm.over_at = Some(now),
-            Change::Passed | Change::Cleared => alarm.ended_at = Some(now),
+            Change::Passed | Change::Cleared => alarm.ended_at = alarm.raised_at.max(Some(now)),
             _ => {}
         }
         if !verdict.values.is_empty() {
@@ -556,14 +575,12 @@ impl<'a> Judge<'a> {
     fn due(&self, rule: &Rule, head: &Head) -> Option<Timestamp> {
         let now = self.now;
         let alarm = self.alarm(&rule.name);
-        let held = alarm.filter(|alarm| alarm.raised_at.is_none());
+        let held = alarm.filter(|alarm| alarm.raised_at.is_none() && rule.time.is_none());
         let held = held.map(|alarm| self.left(alarm.since, rule.hold_ms).unwrap_or(now));
         let after = |at: Timestamp, for_ms: u64| self.left(at, for_ms).unwrap_or(now);
         let window = match rule.window {
-            Window::Hopping { .. } => head.until.map(|until| {
-                let left = until.0.saturating_sub(self.clock(rule, head).0);
-                now.plus_millis(left)
-            }),
+            _ if rule.time.is_some() => self.event_time_due(rule, head),
+            Window::Hopping { .. } => head.until.map(|until| until.max(now)),
             Window::Session { gap_ms } => head.heard_at.map(|at| after(at, gap_ms)),
             Window::None | Window::Last(_) => None,
         };

@@ -2,6 +2,7 @@
 //!
 //! A node knows only the revisions that it has read since it started.
 
+use super::given::Window;
 use super::{Rule, Track};
 use crate::expr::Expr;
 use crate::level::Level;
@@ -47,6 +48,10 @@ impl Rule {
             && self.gathered == other.gathered
             && self.per == other.per
             && self.late_ms == other.late_ms
+            && self.time == other.time
+            && (self.time.is_none() || self.uses_previous == other.uses_previous)
+            // The reorder buffer of a rule without a window holds the values that its alarms show.
+            && (self.time.is_none() || self.window != Window::None || self.shown == other.shown)
             && self.silent_ms.is_some() == other.silent_ms.is_some()
     }
 }

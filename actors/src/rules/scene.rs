@@ -5,8 +5,9 @@ use std::cell::OnceCell;
 use serde_json::{json, Value as Json};
 
 use super::book::Tables;
-use super::{On, Rules};
+use super::{On, Rule, Rules};
 use crate::device::{device_view, CloseCause, DeviceState, DeviceView, Event, Section, TelemetryRecorded};
+use crate::event_time::TimeError;
 use crate::expr::{value_of, Aggregate, Body, Name, Root, Subject, Unread, Value};
 use crate::id::DeviceId;
 use crate::sums::Sums;
@@ -170,11 +171,13 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// The device's own time, where it gave one.
-    pub fn device_time(&self) -> Option<Timestamp> {
-        match self {
-            Self::Telemetry { recorded, .. } => recorded.telemetry.device_time,
-            Self::Other(_) => None,
+    /// The event time for a rule; `None`: the time of storing applies.
+    pub fn event_time(&self, rule: &Rule) -> Result<Option<Timestamp>, TimeError> {
+        match (self, &rule.time) {
+            (Self::Telemetry { recorded, .. }, Some(source)) => {
+                source.read(&recorded.telemetry, |name| self.value(&name.steps))
+            }
+            _ => Ok(None),
         }
     }
 

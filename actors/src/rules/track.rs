@@ -48,6 +48,7 @@ pub struct Track {
 pub struct Head {
     /// Of the definition that the windows are of.
     pub revision: u64,
+    /// Event-time rules use this and `until` as the modules of `judge` describe.
     pub began_at: Timestamp,
     /// When something came that concerns the rule.
     pub heard_at: Option<Timestamp>,

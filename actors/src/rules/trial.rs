@@ -19,6 +19,8 @@ const LOOKS_MAX: usize = 100_000;
 /// An alarm that would have been.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tried {
+    /// When the condition became true.
+    pub since: Timestamp,
     pub raised_at: Timestamp,
     /// `None`: it would be open still.
     pub ended_at: Option<Timestamp>,
@@ -40,7 +42,8 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// `documents`: of the twin, in the order of [`Section::ALL`].
+    /// `documents`: of the twin, in the order of [`Section::ALL`]. `from`: the start of the trial, or the device's
+    /// registration if that is later.
     pub fn new(key: DeviceKey, documents: [Option<String>; 3], rules: Arc<Rules>, from: Timestamp) -> Self {
         let names = rules.all.iter().flat_map(|rule| rule.names());
         let mut asked: Vec<(Name, bool)> = Vec::new();
@@ -51,6 +54,7 @@ impl Trial {
         }
         let mut trial = Self {
             asked,
+            part: groups::Part::new(from),
             ..Self::unregistered(key, rules)
         };
         let registered = Event::DeviceRegistered {
@@ -85,21 +89,29 @@ impl Trial {
     }
 
     pub fn tell(&mut self, telemetry: Telemetry, at: Timestamp) {
+        self.tell_batch([telemetry], at);
+    }
+
+    /// Evaluates messages that were stored in one commit.
+    pub fn tell_batch(&mut self, batch: impl IntoIterator<Item = Telemetry>, at: Timestamp) {
         self.wait(at);
-        let recorded = Event::TelemetryRecorded(Box::new(TelemetryRecorded {
-            seq: self.state.telemetry.last_seq + 1,
-            ordinal: 0,
-            will: false,
-            packet: None,
-            message_ids_max: 0,
-            packet_ids_max: 0,
-            telemetry,
-        }));
-        self.happen(&recorded, at);
-        if self.asked.iter().all(|(_, has)| *has) {
-            return;
+        let mut events = Vec::new();
+        for telemetry in batch {
+            let recorded = Event::TelemetryRecorded(Box::new(TelemetryRecorded {
+                seq: self.state.telemetry.last_seq + 1,
+                ordinal: 0,
+                will: false,
+                packet: None,
+                message_ids_max: 0,
+                packet_ids_max: 0,
+                telemetry,
+            }));
+            if apply(&mut self.state, &recorded, at).is_ok() {
+                events.push(recorded);
+            }
         }
-        if let Some((_, seen)) = Seen::of(&recorded, &self.rules) {
+        self.follow(&events, at);
+        for (_, seen) in events.iter().filter_map(|event| Seen::of(event, &self.rules)) {
             for (name, has) in self.asked.iter_mut().filter(|(_, has)| !has) {
                 *has = !matches!(seen.value(&name.steps), Value::Null);
             }
@@ -133,21 +145,22 @@ impl Trial {
             at,
         );
         self.show_silence(at);
-        self.note(events, at);
+        self.note(events);
     }
 
-    fn note(&mut self, events: Vec<Event>, at: Timestamp) {
+    fn note(&mut self, events: Vec<Event>) {
         for event in events {
             let Event::AlarmChanged(changed) = event else { continue };
             match changed.change {
                 Change::Raised => self.alarms.push(Tried {
-                    raised_at: at,
+                    since: changed.alarm.since,
+                    raised_at: changed.alarm.raised_at.unwrap_or(changed.alarm.since),
                     ended_at: None,
                     values: changed.alarm.values,
                 }),
                 Change::Cleared => {
                     if let Some(last) = self.alarms.last_mut() {
-                        last.ended_at = Some(at);
+                        last.ended_at = changed.alarm.ended_at;
                     }
                 }
                 _ => {}

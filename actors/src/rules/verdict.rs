@@ -20,6 +20,8 @@ pub struct Verdict {
     pub values: String,
     /// When it became true, if not now.
     pub since: Option<Timestamp>,
+    /// The event time that it applies to; `None`: now.
+    pub at: Option<Timestamp>,
     /// Of which it is said, if not of a device.
     pub group: Option<String>,
 }
@@ -57,6 +59,7 @@ impl Verdict {
             clear,
             values,
             since: None,
+            at: None,
             group: None,
         }
     }
@@ -69,6 +72,7 @@ impl From<&GroupVerdict> for Verdict {
             clear: verdict.clear,
             values: verdict.values.clone(),
             since: None,
+            at: None,
             group: Some(verdict.group.clone()),
         }
     }

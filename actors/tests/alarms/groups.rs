@@ -195,9 +195,7 @@ fn a_trial_finds_the_alarms_that_a_site_had() {
             trial.wait(fleet.north.now);
             all.add(trial);
         }
-        let tried = all
-            .alarms((Timestamp(START), fleet.north.now))
-            .flat_map(|(_, alarms)| alarms);
+        let tried = all.alarms(fleet.north.now).flat_map(|(_, alarms)| alarms);
         let tried: Vec<Timestamp> = tried
             .flat_map(|alarm| [Some(alarm.raised_at), alarm.ended_at])
             .flatten()
@@ -205,6 +203,51 @@ fn a_trial_finds_the_alarms_that_a_site_had() {
         assert!(live.len() >= 2, "{rule}: {live:?}");
         assert_eq!(tried, live, "{rule}");
     }
+}
+
+#[test]
+fn a_group_orders_readings_by_event_time_and_counts_a_backlog_as_late() {
+    let mut fleet = Fleet::of(&json!({
+        "per": "tags.site", "time": "device", "late": "2m", "window": { "tumbling": "1m" },
+        "raise": "last(body.t) > 50", "hold": "1m",
+    }));
+    let send = |fleet: &mut Fleet, device: usize, secs: u64, t: f64| {
+        fleet.all[device].tell("", json!({ "t": t }), Some(Timestamp(START + secs * SEC)));
+    };
+    fleet.wait(2 * MIN);
+    for (device, secs, t) in [(0, 110, 90.0), (0, 50, 90.0), (0, 10, 20.0), (1, 30, 20.0)] {
+        send(&mut fleet, device, secs, t);
+    }
+    fleet.wait(MIN + 2 * SEC);
+    fleet.judge();
+    send(&mut fleet, 1, 55, 20.0);
+    assert_eq!((fleet.all[0].late(), fleet.all[1].late()), (0, 1));
+    fleet.wait(MIN);
+    assert_eq!(fleet.north.changes(), ["began"]);
+    fleet.judge();
+    let alarm = fleet.north.alarm().unwrap();
+    let expected = (Timestamp(START + MIN), Some(Timestamp(START + 2 * MIN)));
+    assert_eq!((alarm.since, alarm.raised_at), expected);
+}
+
+#[test]
+fn a_trial_counts_a_device_in_its_group_from_its_registration() {
+    let rule = json!({ "per": "tags.site", "silent": "10m", "raise": "share(silent) > 0.6" });
+    let (rules, end) = (rules(&[("r", rule)]), Timestamp(START + 35 * MIN));
+    let mut all = GroupTrial::new(TenantId::DEFAULT, &rules).unwrap();
+    for (id, registered) in [("old", START), ("new", START + 30 * MIN)] {
+        let key = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse(id).unwrap());
+        let documents = [Some(r#"{"site":"north"}"#.to_owned()), None, None];
+        let mut trial = Trial::new(key, documents, rules.clone(), Timestamp(registered));
+        trial.wait(end);
+        all.add(&mut trial);
+    }
+    let minute = |at: Timestamp| (at.0 - START) / MIN;
+    let alarms = all.alarms(end).flat_map(|(_, alarms)| alarms);
+    let found: Vec<_> = alarms
+        .map(|alarm| (minute(alarm.raised_at), alarm.ended_at.map(minute)))
+        .collect();
+    assert_eq!(found, [(10, Some(30))]);
 }
 
 #[test]

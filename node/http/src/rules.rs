@@ -267,6 +267,13 @@ pub fn read(name: &str, text: &str) -> Result<Option<Rule>, Problem> {
 fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
     let Some(rule) = read(name, text)? else { return Ok(()) };
     super::devices::check_level(context, Some(rule.expression_level()))?;
+    // A node of an earlier version cannot read such a rule, and would ignore it.
+    let has_time_field = rule.time.as_ref().is_some_and(|source| source.field().is_some());
+    if has_time_field && context.app.backend.level() < actors::level::Level::TIME_FIELDS {
+        let detail = "time cannot name a field at this feature level: upgrade all nodes, then run `holdfast cluster \
+                      upgrade --finish`";
+        return Err(Problem::new(Kind::ClusterConflict, detail));
+    }
     let tenants = context.app.backend.tenants().borrow().clone();
     let tenant = tenants.get(context.tenant).map_or("", |tenant| &tenant.name);
     let known = context.app.live.destinations();

@@ -9,7 +9,7 @@ use actors::device::{DeviceView, Section, Status};
 use actors::id::DeviceKey;
 use actors::rules::{group_id, GroupTrial, On, Rule, Rules, Trial, Tried};
 use actors::time::Timestamp;
-use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery};
+use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery, TelemetryRow};
 use cluster::catalog::DefinitionKind;
 use node_base::clock::now;
 use node_base::stamp;
@@ -75,6 +75,8 @@ pub struct TriedView {
     /// The value of `per`, where the alarm is a group's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// When the condition became true.
+    pub since: String,
     pub raised_at: String,
     /// Null: it would be open still.
     pub ended_at: Option<String>,
@@ -180,6 +182,13 @@ fn period(context: &Context) -> Result<(Timestamp, Timestamp), Problem> {
     }
 }
 
+/// Evaluates and removes the rows of one commit.
+fn evaluate_batch(trial: &mut Trial, batch: &mut Vec<TelemetryRow>) {
+    if let Some(at) = batch.first().map(|row| row.enqueued_at) {
+        trial.tell_batch(batch.drain(..).map(|row| row.telemetry), at);
+    }
+}
+
 struct Looking {
     rule: Arc<Rule>,
     rules: Arc<Rules>,
@@ -201,7 +210,12 @@ impl Looking {
     async fn look(&mut self, context: &Context, found: FoundDevice) -> Result<(), Problem> {
         let (from, to) = self.period;
         let FoundDevice { view, twin } = found;
-        let DeviceView { id, status, .. } = view;
+        let DeviceView {
+            id, status, created_at, ..
+        } = view;
+        if created_at >= to {
+            return Ok(());
+        }
         // Nobody misses a device that is disabled.
         if status == Status::Disabled && self.rule.silent_ms.is_some() {
             return Ok(());
@@ -211,8 +225,8 @@ impl Looking {
             let twin = twin.as_ref()?;
             Some(twin.sections[section as usize].json.clone())
         });
-        let mut trial = Trial::new(key.clone(), documents, self.rules.clone(), from);
-        let mut after_seq = 0;
+        let mut trial = Trial::new(key.clone(), documents, self.rules.clone(), from.max(created_at));
+        let (mut after_seq, mut batch) = (0, Vec::<TelemetryRow>::new());
         loop {
             let query = TelemetryQuery {
                 after_seq,
@@ -225,7 +239,11 @@ impl Looking {
             let begun = Instant::now();
             self.view.messages += page.rows.len() as u64;
             for row in page.rows {
-                trial.tell(row.telemetry, row.enqueued_at);
+                let commit = |row: &TelemetryRow| (row.receipt.index, row.enqueued_at);
+                if batch.last().is_some_and(|last| commit(last) != commit(&row)) {
+                    evaluate_batch(&mut trial, &mut batch);
+                }
+                batch.push(row);
             }
             self.spent += begun.elapsed();
             match page.next {
@@ -237,6 +255,9 @@ impl Looking {
                 None => break,
             }
         }
+        let begun = Instant::now();
+        evaluate_batch(&mut trial, &mut batch);
+        self.spent += begun.elapsed();
         trial.wait(to);
         self.view.devices += 1;
         if let Some(groups) = &mut self.groups {
@@ -255,6 +276,7 @@ impl Looking {
         let tried = alarms.into_iter().take(room).map(|tried| TriedView {
             device: device.to_owned(),
             group: group.map(str::to_owned),
+            since: stamp::text(tried.since),
             raised_at: stamp::text(tried.raised_at),
             ended_at: tried.ended_at.map(stamp::text),
             values: RawValue::from_string(tried.values).ok(),
@@ -265,7 +287,7 @@ impl Looking {
     fn told(mut self) -> TrialView {
         if let Some(groups) = self.groups.take() {
             let mut count = 0;
-            for (group, alarms) in groups.alarms(self.period) {
+            for (group, alarms) in groups.alarms(self.period.1) {
                 count += 1;
                 self.note((group_id(&self.rule.name, group).as_str(), Some(group)), alarms);
             }

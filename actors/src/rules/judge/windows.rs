@@ -3,7 +3,9 @@
 use super::super::given::{Window, GROUP_HOPS};
 use super::super::scene::{Of, Scene, Seen};
 use super::super::verdict::Verdict;
-use super::super::{Head, Pane, Rule, SkipReason};
+use super::super::{GroupWindow, Head, Pane, Rule};
+use super::event_time::ReadingTime;
+use super::event_windows::with_reading;
 use super::Judge;
 use crate::sums::Sums;
 use crate::time::Timestamp;
@@ -26,12 +28,18 @@ impl Judge<'_> {
         if values.iter().all(Option::is_none) {
             return rule.doubts.note(false);
         }
+        if rule.time.is_some() && rule.per.is_none() {
+            return match rule.window {
+                Window::Hopping { size_ms, hop_ms } => self.add_to_event_window(rule, seen, values, (size_ms, hop_ms)),
+                _ => self.buffer_reading(rule, seen, values),
+            };
+        }
+        let Some(ReadingTime { at, is_early }) = self.reading_time(rule, seen) else {
+            return;
+        };
         if !self.has_room(&rule.name) {
             return;
         }
-        let own = seen.device_time().filter(|_| rule.late_ms.is_some());
-        let is_early = own.is_some_and(|at| at > self.now.plus_millis(rule.early_ms));
-        let at = own.filter(|_| !is_early).unwrap_or(self.now);
         let known = self
             .track(&rule.name)
             .filter(|track| track.head.revision == rule.revision);
@@ -39,6 +47,11 @@ impl Judge<'_> {
         let mut head = known.map_or_else(Head::default, |track| track.head);
         let panes = known.map_or(&[][..], |track| &track.panes);
         let (begin, from) = match rule.window {
+            // Groups are evaluated by the server's clock: a reading is late once its last window has been evaluated.
+            Window::Hopping { hop_ms, .. } if rule.time.is_some() => {
+                let evaluated = GroupWindow::latest(rule, self.now);
+                (Timestamp(at.0 / hop_ms * hop_ms), evaluated.from.plus_millis(hop_ms))
+            }
             Window::Hopping { size_ms, hop_ms } if rule.per.is_some() => {
                 let begin = Timestamp(at.0 / hop_ms * hop_ms);
                 let newest = panes.last().map_or(begin, |pane| begin.max(pane.begin));
@@ -63,9 +76,10 @@ impl Judge<'_> {
         head.newest = Some(head.newest.map_or(at, |newest| newest.max(at)));
         head.untimely.early = head.untimely.early.saturating_add(is_early.into());
         if begin < from {
-            head.untimely.late = head.untimely.late.saturating_add(1);
-            rule.unevaluated.record(SkipReason::Late, self.key.device.as_str());
-            return self.move_to(rule, head, None);
+            if is_new {
+                self.move_to(rule, head, Some((Timestamp(u64::MAX), None)));
+            }
+            return self.count_late(rule, head);
         }
         let former = panes.iter().find(|pane| pane.begin == begin);
         let sums = values.iter().enumerate().map(|(place, value)| {
@@ -76,11 +90,19 @@ impl Judge<'_> {
                 (old, new) => new.or(old),
             }
         });
-        let sums = sums.collect();
+        let sums = match rule.time {
+            Some(_) => with_reading(rule, former, at, values),
+            None => sums.collect(),
+        };
         let pane = Pane { begin, sums };
         // Panes of another definition are about something else.
         let from = if is_new {
             Timestamp(u64::MAX)
+        } else if rule.time.is_some() {
+            // The evaluation of the latest window may still be running.
+            GroupWindow::latest(rule, self.now)
+                .from
+                .min(retained_from(rule, panes, begin))
         } else {
             from.min(retained_from(rule, panes, begin))
         };
@@ -93,7 +115,21 @@ impl Judge<'_> {
     }
 
     /// Judges what was gathered between two moments; says whether that was nothing.
-    pub(super) fn judge(&mut self, rule: &Rule, seen: Option<&Seen<'_>>, (from, to): (Timestamp, Timestamp)) -> bool {
+    pub(super) fn judge(&mut self, rule: &Rule, seen: Option<&Seen<'_>>, window: (Timestamp, Timestamp)) -> bool {
+        let Some((verdict, is_empty)) = self.window_verdict(rule, seen, window) else {
+            return true;
+        };
+        self.live(rule, verdict);
+        is_empty
+    }
+
+    /// The verdict on the panes between two times, and whether they are empty. `None`: the device is not registered.
+    pub(super) fn window_verdict(
+        &mut self,
+        rule: &Rule,
+        seen: Option<&Seen<'_>>,
+        (from, to): (Timestamp, Timestamp),
+    ) -> Option<(Verdict, bool)> {
         let track = self.state.rules.as_deref().and_then(|tracks| tracks.of(&rule.name));
         let panes = track.map_or(&[][..], |track| &track.panes);
         let within = || panes.iter().filter(|pane| from <= pane.begin && pane.begin < to);
@@ -104,24 +140,20 @@ impl Judge<'_> {
         let sums: Vec<Option<Sums>> = sums.collect();
         let is_empty = sums.iter().all(Option::is_none);
         let alarm = track.and_then(|track| track.alarm.as_deref());
-        let Some(known) = self.memo.of(&self.key.device, self.state, self.rules) else {
-            return true;
-        };
+        let known = self.memo.of(&self.key.device, self.state, self.rules)?;
         let scene = Scene {
             of: Of::Device(known),
             seen,
             sums: &sums,
             tables: &self.rules.tables,
         };
-        let verdict = Verdict::of(rule, &scene, is_empty, alarm);
-        self.live(rule, verdict);
-        is_empty
+        Some((Verdict::of(rule, &scene, is_empty, alarm), is_empty))
     }
 
     /// Judges every window that has ended. After one without any message, the others would say the same.
     pub(super) fn end_windows(&mut self, rule: &Rule, (size_ms, hop_ms): (u64, u64)) {
         while let Some(head) = self.track(&rule.name).map(|track| track.head) {
-            let Some(until) = head.until.filter(|until| *until <= self.clock(rule, &head)) else {
+            let Some(until) = head.until.filter(|until| *until <= self.now) else {
                 return;
             };
             let (window, restore) = ((until.minus_millis(size_ms), until), self.rules.restore);
@@ -136,18 +168,6 @@ impl Judge<'_> {
                 ..head
             };
             self.move_to(rule, head, Some((next.minus_millis(size_ms), None)));
-        }
-    }
-
-    /// The time by which the rule's windows end.
-    pub(super) fn clock(&self, rule: &Rule, head: &Head) -> Timestamp {
-        match (rule.late_ms, head.newest, head.heard_at) {
-            // While nothing comes, the device's clock goes on as ours does.
-            (Some(late_ms), Some(newest), Some(heard_at)) => {
-                let passed = self.steps.passed_ms(heard_at, self.now);
-                newest.plus_millis(passed).minus_millis(late_ms)
-            }
-            _ => self.now,
         }
     }
 }

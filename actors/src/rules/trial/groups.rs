@@ -18,6 +18,8 @@ const WINDOWS_MAX: usize = 200_000;
 /// What one device adds, by the moments at which windows are judged.
 #[derive(Default)]
 pub(super) struct Part {
+    /// When the device's trial began.
+    joined_at: Timestamp,
     /// Windows have been shown that are judged up to here.
     shown_until: Timestamp,
     windows: Vec<(Timestamp, Vec<Option<Sums>>)>,
@@ -25,9 +27,19 @@ pub(super) struct Part {
     silences: Vec<(Timestamp, i64)>,
 }
 
+impl Part {
+    pub(super) fn new(joined_at: Timestamp) -> Self {
+        Self {
+            joined_at,
+            ..Self::default()
+        }
+    }
+}
+
 #[derive(Default)]
 struct Group {
-    devices: u64,
+    /// How many devices count for the first time, by the moments at which windows are judged.
+    joins: BTreeMap<Timestamp, u64>,
     windows: BTreeMap<Timestamp, Vec<Option<Sums>>>,
     /// How many more devices are silent than in the window before.
     silences: BTreeMap<Timestamp, i64>,
@@ -88,9 +100,9 @@ impl Trial {
         self.wait(at);
         let group = (&self.key, &mut self.state);
         let mut judge = Judge::new(&mut self.memo, group, (&self.rules, &self.steps), at);
-        judge.live(rule, verdict.into());
+        judge.apply_group_verdict(rule, verdict);
         let events = judge.events;
-        self.note(events, at);
+        self.note(events);
     }
 }
 
@@ -118,7 +130,8 @@ impl GroupTrial {
         };
         let group = self.groups.entry(name.to_owned()).or_default();
         let before = group.windows.len() + group.silences.len();
-        group.devices += 1;
+        let joined = judged_after(&self.rule, trial.part.joined_at);
+        *group.joins.entry(joined).or_default() += 1;
         for (at, sums) in trial.part.windows.drain(..) {
             let known = group.windows.entry(at).or_default();
             *known = merged(std::mem::take(known), &sums);
@@ -130,26 +143,28 @@ impl GroupTrial {
     }
 
     /// Every group, in the order of their names, with the alarms that it would have had.
-    pub fn alarms(&self, period: (Timestamp, Timestamp)) -> impl Iterator<Item = (&str, Vec<Tried>)> {
+    pub fn alarms(&self, to: Timestamp) -> impl Iterator<Item = (&str, Vec<Tried>)> {
         let groups = self.groups.iter();
-        groups.map(move |(name, group)| (name.as_str(), self.judge(name, group, period)))
+        groups.map(move |(name, group)| (name.as_str(), self.judge(name, group, to)))
     }
 
-    fn judge(&self, name: &str, group: &Group, (from, to): (Timestamp, Timestamp)) -> Vec<Tried> {
+    fn judge(&self, name: &str, group: &Group, to: Timestamp) -> Vec<Tried> {
         let rule = &*self.rule;
         // A window that says the same as the one before it changes nothing.
         let mut moments: BTreeSet<Timestamp> = group.silences.keys().copied().collect();
         moments.extend(group.windows.keys().flat_map(|at| [*at, judged_after(rule, *at)]));
-        moments.extend(rule.silent_ms.map(|_| judged_after(rule, from)));
+        moments.extend(group.joins.keys().filter(|_| rule.silent_ms.is_some()));
         let key = DeviceKey::new(self.tenant, id_of(&rule.name, name));
         let (mut trial, mut silent) = (Trial::unregistered(key, self.rules.clone()), 0_u64);
+        let mut devices = 0_u64;
         for at in moments.into_iter().take_while(|at| *at <= to) {
+            devices += group.joins.get(&at).copied().unwrap_or_default();
             silent = silent.saturating_add_signed(group.silences.get(&at).copied().unwrap_or_default());
             let sums = match rule.silent_ms {
                 None => group.windows.get(&at).cloned().unwrap_or_default(),
                 Some(_) => {
                     let all = |value, count| vec![Sums::repeated(at, value, count); rule.gathered.len()];
-                    merged(all(1.0, silent), &all(0.0, group.devices.saturating_sub(silent)))
+                    merged(all(1.0, silent), &all(0.0, devices.saturating_sub(silent)))
                 }
             };
             trial.hear(rule, &GroupVerdict::of(rule, name, &sums, &self.rules.tables), at);

@@ -23,7 +23,7 @@ pub struct AlarmItem {
     /// Its rule only tries what it would do: nobody is told, and nothing is done.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shadow: bool,
-    /// When the condition became true.
+    /// When the condition became true. If the rule has `time`, this, `raised_at` and `ended_at` are event times.
     pub since: String,
     pub raised_at: Option<String>,
     pub ended_at: Option<String>,

@@ -237,7 +237,7 @@ pub fn rule() -> Value {
         "severity": { "enum": ["info", "warning", "critical"] },
         "latch": { "type": "boolean" },
         "mode": { "enum": ["live", "shadow", "off"] },
-        "time": { "enum": ["stored", "device"] },
+        "time": text,
         "late": text, "early": text, "then": actions, "after": actions,
     }))
 }

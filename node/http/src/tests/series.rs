@@ -51,6 +51,70 @@ async fn numbers_become_points_and_everything_else_is_counted() {
 }
 
 #[actix_web::test]
+async fn a_backlog_is_charted_at_its_event_times() {
+    let edge = edge();
+    edge.create("lamp").await;
+    for (header, at, t) in [
+        ("X-Holdfast-Device-Time", "2023-11-14T11:30:00Z", 3),
+        ("iothub-creation-time-utc", "2023-11-14T10:00:00Z", 1),
+        ("iothub-app-iothub-creation-time-utc", "2023-11-14T11:10:00Z", 2),
+        ("X-Holdfast-Property-iothub-creation-time-utc", "noon", 9),
+    ] {
+        let request = edge.request("POST", "/devices/lamp/telemetry").header(header, at);
+        super::send(request.body(json!({ "t": t, "ts": at }).to_string()))
+            .await
+            .expect(201);
+    }
+    let path = "/telemetry-series?device=lamp&value=body.t&from=2023-11-14T10:00:00Z&to=2023-11-14T12:00:00Z&step=1h";
+    for time in ["device", "body.ts"] {
+        let answer = edge.get(&format!("{path}&time={time}")).await.expect(200).json();
+        let series = &answer["series"][0];
+        let points = series["points"].as_array().unwrap().iter();
+        let points: Value = points.map(|point| json!([point["first"], point["last"]])).collect();
+        assert_eq!(points, json!([[1.0, 1.0], [2.0, 3.0]]), "{time}");
+        assert_eq!(series["unreadable_times"], 1);
+    }
+    let bounded = edge
+        .get(&format!("{path}&time=device&late=1h"))
+        .await
+        .expect(200)
+        .json();
+    assert_eq!(bounded["series"][0]["points"], json!([]));
+}
+
+#[actix_web::test]
+async fn a_misspelt_value_gets_a_hint() {
+    let edge = edge();
+    sent(&edge, "lamp", &[r#"{"temp":1,"air":{"h":2},"name":"x"}"#]).await;
+    let path = format!("/telemetry-series?device=lamp&value=body.tmp&{WHEN}");
+    let answer = edge.get(&path).await.expect(200).json();
+    let hint = answer["series"][0]["hint"].as_str().unwrap();
+    assert!(hint.starts_with("no message has body.tmp"), "{hint}");
+    assert!(hint.contains("body.temp") && hint.contains("body.air.h"), "{hint}");
+}
+
+#[actix_web::test]
+async fn a_trial_starts_at_the_registration_and_sorts_a_batch() {
+    let edge = edge();
+    edge.create("lamp").await;
+    let path = "/rules/r/test?from=2023-11-07T00:00:00Z&to=2023-11-14T22:18:00Z";
+    let silent = edge
+        .send_json("POST", path, r#"{"silent":"10m"}"#)
+        .await
+        .expect(200)
+        .json();
+    assert_eq!((&silent["devices"], &silent["alarms"]), (&json!(1), &json!(0)));
+    let batch = r#"[{"body":{"t":1},"properties":{"iothub-creation-time-utc":"2023-11-14T11:00:00Z"}},
+        {"body":{"t":9},"device_time":"2023-11-14T10:00:00Z"}]"#;
+    let stored = edge.send_json("POST", "/devices/lamp/telemetry/batch", batch).await;
+    assert_eq!(stored.json()["stored"], 2);
+    let rule = r#"{"raise":"body.t > 5","hold":"10m","time":"device"}"#;
+    let tried = edge.send_json("POST", path, rule).await.expect(200).json();
+    let times = ["since", "raised_at", "ended_at"].map(|name| tried["items"][0][name].as_str().map(|at| &at[11..16]));
+    assert_eq!(times, [Some("10:00"), Some("10:10"), Some("11:00")], "{tried}");
+}
+
+#[actix_web::test]
 async fn a_question_that_makes_no_sense_is_refused_in_words() {
     let edge = edge();
     edge.create("lamp").await;
@@ -62,6 +126,9 @@ async fn a_question_that_makes_no_sense_is_refused_in_words() {
         ("device=lamp&step=1ms", "step"),
         ("device=lamp&points=0", "points"),
         ("device=lamp&fill=zero", "fill"),
+        ("device=lamp&time=tags.ts", "time"),
+        ("device=lamp&late=1h", "late"),
+        ("device=lamp&time=device&late=soon", "late"),
         ("device=lamp&bucket=5m", "bucket"),
         ("device=lamp&from=-1h&from=-2h", "from"),
     ] {

@@ -1,0 +1,270 @@
+//! Evaluates rules by event time: the watermark, holds, and rules that evaluate each reading on arrival.
+//!
+//! A device's watermark is its newest event time minus the rule's `late`. While no newer reading arrives, it advances
+//! with the server's clock. See `docs/adr/0079` for the semantics and for the use of [`Head`].
+
+use super::super::given::{Window, PANES_MAX};
+use super::super::group::is_group;
+use super::super::scene::Seen;
+use super::super::verdict::Verdict;
+use super::super::{GroupVerdict, GroupWindow, Head, Pane, Rule, SkipReason};
+use super::Judge;
+use crate::device::Event;
+use crate::time::Timestamp;
+
+/// How long the hold of a group alarm waits for the verdict of a window that ends at the same time.
+const GROUP_VERDICT_GRACE_MS: u64 = 5_000;
+/// Bounds the panes or readings that wait for the watermark, times the values in each.
+const WAITING_SUMS_MAX: usize = 256;
+
+/// The time at which a reading counts.
+#[derive(Clone, Copy)]
+pub(super) struct ReadingTime {
+    pub at: Timestamp,
+    /// Its own time was too far ahead, so `at` is the time of storing.
+    pub is_early: bool,
+}
+
+/// How many panes or readings of so many values may wait for the watermark. Beyond that, the oldest is evaluated early.
+pub(super) fn waiting_max(values: usize) -> usize {
+    (WAITING_SUMS_MAX / values.max(1)).clamp(4, 64)
+}
+
+impl Rule {
+    /// Whether each reading is evaluated by itself on arrival, without a reorder buffer.
+    pub(super) fn is_immediate(&self) -> bool {
+        self.window == Window::None && self.lateness_ms() == 0
+    }
+
+    pub(super) fn lateness_ms(&self) -> u64 {
+        self.late_ms.unwrap_or_default()
+    }
+}
+
+impl Judge<'_> {
+    /// Evaluates a commit with several events. Event-time rules see its readings in the order of their times.
+    pub(super) fn see_batch(&mut self, happened: &[Event]) {
+        let rules = self.rules;
+        let all: Vec<_> = happened.iter().filter_map(|event| Seen::of(event, rules)).collect();
+        for (on, seen) in &all {
+            self.see(*on, seen, |_, rule| rule.time.is_none());
+        }
+        for (place, rule) in rules.all.iter().enumerate().filter(|(_, rule)| rule.time.is_some()) {
+            let mut sorted: Vec<_> = all.iter().collect();
+            sorted.sort_by_cached_key(|(_, seen)| seen.event_time(rule).ok().flatten().unwrap_or(self.now));
+            for (on, seen) in sorted {
+                self.see(*on, seen, |other, _| other == place);
+            }
+        }
+    }
+
+    /// `None`: the time is unreadable, and the reading has been counted as unevaluated.
+    pub(super) fn reading_time(&self, rule: &Rule, seen: &Seen<'_>) -> Option<ReadingTime> {
+        let own = match seen.event_time(rule) {
+            Ok(own) => own,
+            Err(error) => {
+                let detail = || rule.time.iter().map(|source| source.describe(error)).collect();
+                let device = self.key.device.as_str();
+                rule.unevaluated.record_with(SkipReason::UnreadableTime, device, detail);
+                return None;
+            }
+        };
+        // The panes of a group wait for the server's clock, so this bounds their number.
+        let early_ms = match (&rule.per, rule.window) {
+            (Some(_), Window::Hopping { hop_ms, .. }) => rule.early_ms.min(PANES_MAX * hop_ms),
+            _ => rule.early_ms,
+        };
+        let is_early = own.is_some_and(|at| at > self.now.plus_millis(early_ms));
+        let at = own.filter(|_| !is_early).unwrap_or(self.now);
+        Some(ReadingTime { at, is_early })
+    }
+
+    /// The rule's state before a reading is added, and the time of that reading. `None`: it cannot be evaluated.
+    pub(super) fn admit(&mut self, rule: &Rule, seen: &Seen<'_>) -> Option<(Head, Timestamp)> {
+        let time = self.reading_time(rule, seen)?;
+        if !self.has_room(&rule.name) {
+            return None;
+        }
+        let mut head = self.current_head(rule);
+        head.untimely.early = head.untimely.early.saturating_add(time.is_early.into());
+        Some((head, time.at))
+    }
+
+    /// Discards the state of an earlier revision of the rule.
+    fn current_head(&mut self, rule: &Rule) -> Head {
+        let fresh = Head {
+            revision: rule.revision,
+            ..Head::default()
+        };
+        match self.track(&rule.name).map(|track| track.head) {
+            Some(head) if head.revision == rule.revision => return head,
+            Some(_) => self.move_to(rule, fresh, Some((Timestamp(u64::MAX), None))),
+            None => {}
+        }
+        fresh
+    }
+
+    pub(super) fn head(&self, rule: &Rule) -> Head {
+        self.track(&rule.name).map_or_else(Head::default, |track| track.head)
+    }
+
+    pub(super) fn panes(&self, rule: &Rule) -> &[Pane] {
+        self.track(&rule.name).map_or(&[][..], |track| &track.panes)
+    }
+
+    pub(super) fn advance_watermark(&self, head: &mut Head, at: Timestamp) {
+        if head.newest < Some(at) {
+            (head.newest, head.heard_at) = (Some(at), Some(self.now));
+        }
+    }
+
+    pub(super) fn count_late(&mut self, rule: &Rule, mut head: Head) {
+        head.untimely.late = head.untimely.late.saturating_add(1);
+        rule.unevaluated.record(SkipReason::Late, self.key.device.as_str());
+        self.move_to(rule, head, None);
+    }
+
+    /// When the watermark will reach `target` by the server's clock; `None`: it has.
+    pub(super) fn watermark_due(&self, rule: &Rule, head: &Head, target: Timestamp) -> Option<Timestamp> {
+        if is_group(&self.key.device) {
+            return self.left(target, rule.group_times().2 + GROUP_VERDICT_GRACE_MS);
+        }
+        let Some((newest, heard_at)) = head.newest.zip(head.heard_at) else {
+            return (target > self.now).then_some(target);
+        };
+        match target.plus_millis(rule.lateness_ms()).0.saturating_sub(newest.0) {
+            0 => None,
+            ahead_ms => self.left(heard_at, ahead_ms),
+        }
+    }
+
+    /// When the watermark will next reach a window end, a buffered reading or the end of a hold.
+    pub(super) fn event_time_due(&self, rule: &Rule, head: &Head) -> Option<Timestamp> {
+        let next = match rule.window {
+            _ if rule.per.is_some() || rule.is_immediate() => None,
+            Window::Hopping { .. } => head.until,
+            _ => self.next_buffer_deadline(rule, head),
+        };
+        let target = next.into_iter().chain(self.hold_end(rule)).min()?;
+        Some(self.watermark_due(rule, head, target).unwrap_or(self.now))
+    }
+
+    /// Evaluates everything that the watermark has reached.
+    pub(super) fn advance_event_time(&mut self, rule: &Rule) {
+        if rule.per.is_none() {
+            self.current_head(rule);
+            match rule.window {
+                Window::Hopping { size_ms, hop_ms } => self.close_event_windows(rule, (size_ms, hop_ms)),
+                _ => self.release_readings(rule, None),
+            }
+        }
+        self.finish_event_time(rule);
+    }
+
+    /// Ends a hold that the watermark has reached, and schedules the next evaluation.
+    pub(super) fn finish_event_time(&mut self, rule: &Rule) {
+        let head = self.head(rule);
+        let reached = |end: &Timestamp| self.watermark_due(rule, &head, *end).is_none();
+        if let Some(end) = self.hold_end(rule).filter(reached) {
+            self.end_hold(rule, end);
+        }
+        if let Some(head) = self.track(&rule.name).map(|track| track.head) {
+            self.move_to(rule, head, None);
+        }
+    }
+
+    /// The event time at which the pending alarm is raised.
+    fn hold_end(&self, rule: &Rule) -> Option<Timestamp> {
+        let pending = self.alarm(&rule.name).filter(|alarm| alarm.raised_at.is_none())?;
+        Some(pending.since.plus_millis(rule.hold_ms))
+    }
+
+    fn end_hold(&mut self, rule: &Rule, end: Timestamp) {
+        let verdict = Verdict {
+            raise: Some(true),
+            at: Some(end),
+            ..Verdict::default()
+        };
+        self.live(rule, verdict);
+    }
+
+    /// Applies the verdict on a reading, or on a window that ends, at the event time `at`.
+    pub(super) fn apply_at(&mut self, rule: &Rule, verdict: Verdict, at: Timestamp) {
+        // A window describes the time before `at` and a reading the time after it, as they do by the time of storing.
+        let is_window = matches!(rule.window, Window::Hopping { .. } | Window::Session { .. });
+        let has_ended = |end: &Timestamp| *end < at || (*end == at && !is_window);
+        if let Some(end) = self.hold_end(rule).filter(has_ended) {
+            self.end_hold(rule, end);
+        }
+        // An alarm is not changed by what happened before it began.
+        if self.alarm(&rule.name).is_none_or(|alarm| alarm.since <= at) {
+            self.live(
+                rule,
+                Verdict {
+                    at: Some(at),
+                    ..verdict
+                },
+            );
+        }
+    }
+
+    /// Applies the verdict on a group's latest window.
+    pub fn apply_group_verdict(&mut self, rule: &Rule, verdict: &GroupVerdict) {
+        match rule.time {
+            Some(_) => self.apply_at(rule, verdict.into(), GroupWindow::latest(rule, self.now).to),
+            None => self.live(rule, verdict.into()),
+        }
+    }
+
+    /// Evaluates a reading of a rule without a window. `shown` are the numbers among the values that its alarm shows.
+    pub(super) fn add_reading(&mut self, rule: &Rule, seen: &Seen<'_>, verdict: Verdict, shown: &[Option<f64>]) {
+        if verdict.raise.is_none() && !verdict.clear {
+            return;
+        }
+        if !rule.is_immediate() {
+            return self.buffer_verdict(rule, seen, &verdict, shown);
+        }
+        let Some((mut head, at)) = self.admit(rule, seen) else {
+            return;
+        };
+        if let Some(newest) = head.newest.filter(|newest| at < *newest) {
+            return self.add_overtaken_reading(rule, head, verdict, (at, newest));
+        }
+        self.advance_watermark(&mut head, at);
+        if let Some(open) = self.alarm(&rule.name).filter(|_| verdict.clear) {
+            (head.began_at, head.until) = (open.since, Some(at));
+        }
+        self.move_to(rule, head, None);
+        self.apply_at(rule, verdict, at);
+        self.finish_event_time(rule);
+    }
+
+    /// A reading that is older than one that was evaluated cannot change the present state, but a crossing must not be
+    /// lost: it raises an alarm that ends at once. `head.began_at..head.until` is the period that the last alarm covers.
+    fn add_overtaken_reading(
+        &mut self,
+        rule: &Rule,
+        mut head: Head,
+        verdict: Verdict,
+        (at, newest): (Timestamp, Timestamp),
+    ) {
+        if verdict.raise != Some(true) || rule.hold_ms > 0 {
+            head.until = head.until.filter(|_| !verdict.clear);
+            return self.count_late(rule, head);
+        }
+        let is_covered = head.until.is_some_and(|until| (head.began_at..until).contains(&at));
+        if is_covered || self.alarm(&rule.name).is_some() {
+            return self.move_to(rule, head, None);
+        }
+        // Overtaken crossings are one alarm until an overtaken reading clears the condition.
+        (head.began_at, head.until) = (Timestamp(0), Some(newest));
+        self.move_to(rule, head, None);
+        self.apply_at(rule, verdict, at);
+        let cleared = Verdict {
+            raise: Some(false),
+            clear: true,
+            ..Verdict::default()
+        };
+        self.apply_at(rule, cleared, newest);
+    }
+}
