@@ -150,6 +150,14 @@ fn an_unreadable_time_is_counted_and_does_not_move_the_watermark() {
 }
 
 #[test]
+fn one_time_in_the_future_does_not_make_a_backlog_late() {
+    let rule = json!({ "time": "device", "window": { "tumbling": "1m" }, "raise": "max(body.t) > 80" });
+    let mut story = Story::of("hot", rule);
+    story.send_each(&[(10, 20.0), (9_000_000, 20.0), (70, 95.0), (200, 20.0)]);
+    assert_eq!((story.periods(), story.late()), (vec![(120, 120, None)], 0));
+}
+
+#[test]
 fn a_long_late_keeps_bounded_state_and_loses_nothing() {
     for mut rule in [
         json!({ "window": { "tumbling": "1s" }, "raise": "max(body.t) > 80" }),

@@ -87,7 +87,14 @@ impl Judge<'_> {
         }
         let mut head = self.current_head(rule);
         head.untimely.early = head.untimely.early.saturating_add(time.is_early.into());
-        Some((head, time.at))
+        // One wrong timestamp in a backlog must not move the watermark to the present, which would make the rest late.
+        let at = match head.newest.zip(head.heard_at).filter(|_| time.is_early) {
+            Some((newest, heard_at)) => time
+                .at
+                .min(newest.plus_millis(self.steps.passed_ms(heard_at, self.now))),
+            None => time.at,
+        };
+        Some((head, at))
     }
 
     /// Discards the state of an earlier revision of the rule.
