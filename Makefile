@@ -110,8 +110,8 @@ console-check: setup
 	cmp $(HOLDFAST_CACHE)/console/index.html console/dist/index.html || { echo 'the page is older than its sources: make console'; exit 1; }
 
 python: setup
-	$(dir $(HOLDFAST_PYTHON))ruff check .ci tests/python
-	$(dir $(HOLDFAST_PYTHON))ruff format --check .ci tests/python
+	$(dir $(HOLDFAST_PYTHON))ruff check .ci examples tests/python
+	$(dir $(HOLDFAST_PYTHON))ruff format --check .ci examples tests/python
 	$(dir $(HOLDFAST_PYTHON))mypy --ignore-missing-imports tests/python
-	$(dir $(HOLDFAST_PYTHON))mypy --strict .ci
+	$(dir $(HOLDFAST_PYTHON))mypy --strict .ci examples
 	$(HOLDFAST_PYTHON) .ci/jobs_test.py && $(HOLDFAST_PYTHON) .ci/building_test.py

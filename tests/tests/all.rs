@@ -63,6 +63,7 @@ mod operator_limits;
 mod operator_quotas;
 mod operator_restore;
 mod operator_resume;
+mod operator_rollouts;
 mod operator_shared_limits;
 mod operator_tenants;
 mod operator_tokens;

@@ -1,0 +1,238 @@
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
+//! Rollouts on real nodes: the reference device, withdrawn orders, rates, canary waves and an unavailable shard.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use holdfast_tests::clients::http::Http;
+use holdfast_tests::harness::{eventually, eventually_true, Cluster, Running};
+use serde_json::{json, Value};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+const IMAGE: &str = "the image of version 2.0";
+
+fn api(cluster: &Cluster, node: u64) -> Http {
+    Http::new(cluster.node(node).http, &cluster.file.token)
+}
+
+fn post(http: &Http, path: &str, body: &Value, status: u16) -> Value {
+    let answer = http.send("POST", &format!("/api/v1/{path}"), &[], body.to_string());
+    answer.expect(status).json()
+}
+
+fn run_job(http: &Http, job: &Value) -> String {
+    post(http, "jobs", job, 201)["id"].as_str().unwrap().to_owned()
+}
+
+fn steer(http: &Http, job: &str, action: &str) -> u16 {
+    http.send("POST", &format!("/api/v1/jobs/{job}/{action}"), &[], "")
+        .status
+}
+
+fn await_job(http: &Http, id: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    eventually("the job reaches the expected state", PATIENCE, || {
+        let job = http.get(&format!("/api/v1/jobs/{id}")).json();
+        condition(&job).then(|| job.clone()).ok_or_else(|| job.to_string())
+    })
+}
+
+/// Returns the device's shard.
+fn register(http: &Http, id: &str) -> u64 {
+    let device = http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
+    device.json()["shard"].as_u64().unwrap()
+}
+
+fn twin(http: &Http, id: &str) -> Value {
+    http.get(&format!("/api/v1/devices/{id}/twin")).json()
+}
+
+fn firmware(http: &Http, soak: &str) -> Value {
+    let binary = [("content-type", "application/octet-stream")];
+    let image = http
+        .send("POST", "/api/v1/artifacts", &binary, IMAGE)
+        .expect(201)
+        .json();
+    json!({ "firmware": { "artifact": image["artifact"], "version": "2.0", "soak": soak } })
+}
+
+fn reference_device(cluster: &Cluster, id: &str, options: &[&str]) -> Running {
+    let python = std::env::var("HOLDFAST_PYTHON").expect("`make test` sets HOLDFAST_PYTHON");
+    let (script, mqtt) = ("../examples/firmware_device.py", cluster.node(1).mqtt);
+    let mut command = Command::new(python);
+    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(script)).arg(id);
+    command.args(["--host", &mqtt.ip().to_string(), "--port", &mqtt.port().to_string()]);
+    command.arg("--dir").arg(cluster.dir().join(id)).args(options);
+    Running(command.spawn().unwrap())
+}
+
+#[test]
+fn the_reference_device_updates_sleeps_and_rolls_back() {
+    let cluster = Cluster::up(1);
+    let http = api(&cluster, 1);
+    let kinds: [(&str, &[&str]); 4] = [
+        ("periodic", &["--report-every", "0.5"]),
+        ("sleeping", &["--sleep", "1"]),
+        ("faulty", &["--self-test", "false"]),
+        ("current", &["--version", "2.0"]),
+    ];
+    let _devices = kinds.map(|(id, options)| reference_device(&cluster, id, options));
+    for (id, _) in kinds {
+        eventually_true("the device reports its version", PATIENCE, || {
+            twin(&http, id)["reported"]["firmware"]["version"].is_string()
+        });
+    }
+    let id = run_job(
+        &http,
+        &json!({ "name": "update", "where": "true", "do": firmware(&http, "3s") }),
+    );
+    let ended = await_job(&http, &id, |job| job["state"] == "ended");
+    let expected = json!({ "done/proved": 2, "done/already": 1, "failed/rolled-back": 1 });
+    assert_eq!(ended["reasons"], expected);
+    for id in ["periodic", "sleeping"] {
+        let installed = std::fs::read_to_string(cluster.dir().join(id).join("firmware.bin"));
+        assert_eq!(installed.unwrap(), IMAGE);
+    }
+    assert_eq!(twin(&http, "faulty")["desired"], json!({}));
+}
+
+#[test]
+fn a_stop_withdraws_orders_and_revokes_the_link() {
+    let mut cluster = Cluster::up(1);
+    let http = api(&cluster, 1);
+    register(&http, "pump");
+    let interval = json!({ "interval": 30 });
+    http.send("PATCH", "/api/v1/devices/pump/twin/desired", &[], interval.to_string())
+        .expect(200);
+    let update = firmware(&http, "0s");
+    let image = format!("/api/v1/artifacts/{}", update["firmware"]["artifact"].as_str().unwrap());
+    let jobs = [update, json!({ "desired": { "interval": 60 } })];
+    let jobs = jobs.map(|work| run_job(&http, &json!({ "name": "bad", "where": "true", "do": work })));
+    for id in &jobs {
+        await_job(&http, id, |job| job["counts"]["sent"] == 1);
+    }
+    let desired = twin(&http, "pump")["desired"].clone();
+    let (_, link) = desired["firmware"]["url"]
+        .as_str()
+        .unwrap()
+        .split_once("/artifacts/")
+        .unwrap();
+    let link = format!("/artifacts/{link}");
+    http.get(&link).expect(200);
+    http.send("DELETE", &image, &[], "").expect(409);
+
+    // The undo record is read from the disk.
+    cluster.stop(1);
+    cluster.start(1);
+    let http = api(&cluster, 1);
+    for id in &jobs {
+        eventually_true("the stop is accepted", PATIENCE, || steer(&http, id, "stop") == 200);
+        await_job(&http, id, |job| job["counts"]["cancelled"] == 1);
+    }
+    assert_eq!(twin(&http, "pump")["desired"], interval);
+    http.get(&link).expect(403);
+    http.send("DELETE", &image, &[], "").expect(204);
+    post(&http, &format!("jobs/{}/retry", jobs[0]), &json!({}), 404);
+}
+
+#[test]
+fn skipped_devices_use_neither_the_rate_nor_the_canary_wave() {
+    let cluster = Cluster::up(1);
+    let http = api(&cluster, 1);
+    for number in 0..12 {
+        register(&http, &format!("pump-{number}"));
+    }
+    let job = |devices: usize, waves: Value| {
+        let devices: Vec<String> = (0..devices).map(|number| format!("pump-{number}")).collect();
+        json!({ "name": "mark", "devices": devices, "do": { "tags": { "mark": 1 } }, "waves": waves,
+            "next": { "soak": "1h" } })
+    };
+    let first = run_job(&http, &job(9, Value::Null));
+    await_job(&http, &first, |job| job["state"] == "ended");
+
+    let canary = run_job(&http, &job(10, json!([{ "share": "1%", "rate": "1/h" }])));
+    let tested = await_job(&http, &canary, |job| job["reasons"]["done/proved"] == 1);
+    assert_eq!(tested["waves"][0]["rate"], "1/h");
+    assert!(tested["waves"][1]["opened_at"].is_null(), "{tested}");
+
+    let slow = run_job(&http, &job(12, json!([{ "share": "100%", "rate": "1/h" }])));
+    await_job(&http, &slow, |job| job["reasons"]["done/proved"] == 1);
+    for number in 0..12 {
+        let tags = format!("/api/v1/devices/pump-{number}/twin/tags");
+        http.send("PATCH", &tags, &[], r#"{"touched":true}"#).expect(200);
+    }
+    let limited = await_job(&http, &slow, |job| job["reasons"]["done/already"] == 10);
+    assert_eq!(limited["reasons"]["waiting/turn"], 1, "{limited}");
+    assert!(
+        limited["why"].as_str().unwrap().contains("rate limit of 1/h"),
+        "{limited}"
+    );
+}
+
+#[test]
+fn an_identical_configuration_changes_nothing() {
+    let cluster = Cluster::up(1);
+    let http = api(&cluster, 1);
+    let put = |priority: u32| {
+        let body = json!({ "where": "true", "desired": { "interval": 30 }, "priority": priority });
+        let answer = http.send("PUT", "/api/v1/configurations/all", &[], body.to_string());
+        answer.expect(200).json()
+    };
+    let (first, again, changed) = (put(1), put(1), put(2));
+    assert_eq!(first["configuration"], again["configuration"]);
+    let flags = [&first, &again, &changed].map(|answer| answer["changed"].as_bool().unwrap());
+    assert_eq!(flags, [true, false, true]);
+    assert_eq!(http.get("/api/v1/jobs").json()["items"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn the_failure_threshold_stops_a_job_while_a_shard_is_unavailable() {
+    let cluster = Cluster::up(5);
+    let status = api(&cluster, 1).get("/api/v1/cluster").expect(200).json();
+    let voters = |group: &Value| -> BTreeSet<u64> {
+        let voters = group["voters"].as_array().unwrap().iter();
+        voters.map(|node| node.as_u64().unwrap()).collect()
+    };
+    // Two voters of one shard. Node 1 stays, for the reference device.
+    let shards = status["shards"].as_array().unwrap();
+    let has_quorum = |group: &Value, dead: &BTreeSet<u64>| {
+        let voters = voters(group);
+        voters.difference(dead).count() > voters.len() / 2
+    };
+    let mut pairs = (2..=5u64).flat_map(|one| (one + 1..=5).map(move |other| BTreeSet::from([one, other])));
+    let breaks_a_shard = |dead: &BTreeSet<u64>| shards.iter().any(|shard| !has_quorum(shard, dead));
+    let dead = pairs.find(|dead| breaks_a_shard(dead) && has_quorum(&status["catalog"], dead));
+    let dead = dead.unwrap_or_else(|| panic!("no two nodes break a shard: {status}"));
+
+    let http = api(&cluster, 1);
+    let mut names = (0..200).map(|number| format!("pump-{number}"));
+    let mut reachable = || {
+        let found = names.find(|id| has_quorum(&shards[usize::try_from(register(&http, id)).unwrap()], &dead));
+        found.unwrap()
+    };
+    let (failing, offline) = (reachable(), reachable());
+    let job = json!({
+        "name": "bad", "where": "true", "do": firmware(&http, "0s"), "stop": { "bad": "50%" },
+    });
+    let id = run_job(&http, &job);
+    await_job(&http, &id, |job| {
+        job["counts"]["sent"].as_u64() >= Some(2) && job["counts"]["waiting"] == 0
+    });
+
+    dead.iter().for_each(|node| cluster.kill(*node));
+    let _device = reference_device(&cluster, &failing, &["--self-test", "false"]);
+    eventually_true("the offline device's order is withdrawn", PATIENCE, || {
+        twin(&http, &offline)["desired"] == json!({})
+    });
+    eventually("the job explains its missing counts", PATIENCE, || {
+        let answer = http
+            .get(&format!("/api/v1/jobs/{id}?timeout_ms=1000"))
+            .json()
+            .to_string();
+        answer
+            .contains("is stopped, but its counts are unavailable")
+            .then_some(())
+            .ok_or(answer)
+    });
+}
