@@ -117,6 +117,9 @@ const scenarios = {
     await page.getByLabel('Note for the others').fill('on my way');
     await page.getByRole('dialog').getByRole('button', { name: 'Acknowledge' }).click();
     await page.getByText('on my way').waitFor();
+    await page.getByRole('button', { name: 'Clear', exact: true }).click();
+    await page.getByRole('dialog').getByRole('button', { name: 'Clear alarm' }).click();
+    await eventually('the alarm is cleared', async () => (await api('GET', 'alarms?rule=bench-hot')).items.length === 0);
     assert.deepEqual(page.complaints, []);
     await api('DELETE', 'rules/bench-hot');
   },

@@ -226,11 +226,20 @@ export interface Rule {
   raise?: string;
   silent?: string;
   mode?: string;
-  watch?: { open_alarms: number; late_messages: number; set_aside_on: number[] };
+  watch?: { open_alarms: number; late_messages: number; set_aside_on: number[]; unevaluated?: Unevaluated[] };
   [key: string]: unknown;
 }
 
+/** Readings that a rule could not evaluate for one reason, with an example. */
+export interface Unevaluated {
+  reason: string;
+  count: number;
+  device: string;
+  detail: string;
+}
+
 export interface Trial {
+  unevaluated?: Unevaluated[];
   alarms: number;
   devices: number;
   messages: number;

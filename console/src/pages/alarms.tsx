@@ -9,7 +9,7 @@ import { useAsk } from '../api/hooks';
 import { usePages } from '../api/pages';
 import type { Alarm, Delivery } from '../api/types';
 import { short } from '../format';
-import { to, useWord } from '../route';
+import { replace, to, useWord } from '../route';
 import { useMay } from '../session';
 import type { Tone } from '../ui/basics';
 import { Action, Ago, Badge, Choice, Empty, Facts, Field, FormDialog, Panel, Trouble, typed, View } from '../ui/basics';
@@ -122,9 +122,15 @@ const said = (values: Alarm['values']) =>
     .map(([name, value]) => `${name} ${short(value)}`)
     .join(', ');
 
+const DIALOGS = {
+  acknowledge: { title: 'Acknowledge the alarm', button: 'Acknowledge' },
+  snooze: { title: 'Snooze its notifications', button: 'Snooze' },
+  clear: { title: 'Clear the alarm', button: 'Clear alarm' },
+};
+
 export function AlarmView({ id }: { id: string }) {
   const may = useMay();
-  const [doing, setDoing] = useState<'acknowledge' | 'snooze'>();
+  const [doing, setDoing] = useState<keyof typeof DIALOGS>();
   const path = `/api/v1/alarms/${encodeURIComponent(id)}`;
   const { body: alarm, problem, again } = useAsk<Alarm>({ path }, 3_000);
   const close = () => {
@@ -160,6 +166,9 @@ export function AlarmView({ id }: { id: string }) {
               <button type="button" onClick={() => setDoing('snooze')}>
                 Snooze
               </button>
+              <button type="button" onClick={() => setDoing('clear')}>
+                Clear
+              </button>
             </p>
           )}
           <Panel title="What happened">
@@ -177,14 +186,22 @@ export function AlarmView({ id }: { id: string }) {
       )}
       {doing && (
         <FormDialog
-          title={doing === 'acknowledge' ? 'Acknowledge the alarm' : 'Snooze its notifications'}
-          doing={doing === 'acknowledge' ? 'Acknowledge' : 'Snooze'}
+          title={DIALOGS[doing].title}
+          doing={DIALOGS[doing].button}
           close={close}
-          work={(data) => {
+          work={async (data) => {
             const body = { note: typed(data, 'note'), ...(doing === 'snooze' && { until: typed(data, 'until') }) };
-            return ask({ method: 'POST', path: `${path}/${doing}`, body });
+            await ask({ method: 'POST', path: `${path}/${doing}`, body });
+            // Only open alarms have a page.
+            if (doing === 'clear') replace(to(['alarms']));
           }}
         >
+          {doing === 'clear' && (
+            <p>
+              The alarm {id} ends: its destinations get the all-clear, and the actions in <code>after</code> run. If the condition
+              persists, the rule raises a new alarm.
+            </p>
+          )}
           {doing === 'snooze' && (
             <Field label="For how long" hint="30m, 2h, 1d">
               <input name="until" defaultValue="2h" required />

@@ -8,7 +8,7 @@ import { ask, part, Problem, word } from '../api/ask';
 import { countDevices } from '../api/counts';
 import { useAsk, useDo, useSettled } from '../api/hooks';
 import { isObject, parseDocument } from '../api/json';
-import type { Page, Rule, Trial } from '../api/types';
+import type { Page, Rule, Trial, Unevaluated } from '../api/types';
 import { moment, plural, short } from '../format';
 import { replace, to, useWord } from '../route';
 import { useMay } from '../session';
@@ -228,10 +228,18 @@ function Editor({ name, rule, etag, again }: EditorProps) {
   );
 }
 
+const NotEvaluated = ({ counts = [] }: { counts: Unevaluated[] | undefined }) =>
+  counts.map(({ reason, count, device, detail }) => (
+    <span key={reason}>
+      <Badge tone="warn">{plural(count, 'reading')} not evaluated</Badge> {detail}
+      {device && ` (${device})`}{' '}
+    </span>
+  ));
+
 const Watch = ({ watch, name }: { watch: NonNullable<Rule['watch']>; name: string }) => (
   <p className="bar">
     <a href={to(['alarms'])}>{plural(watch.open_alarms, 'open alarm')}</a>
-    {watch.late_messages > 0 && <span>{plural(watch.late_messages, 'message')} came too late to count</span>}
+    <NotEvaluated counts={watch.unevaluated} />
     {watch.set_aside_on.length > 0 && (
       <Badge tone="bad">
         {name} has failed on node {watch.set_aside_on.join(', ')}, and nobody goes by it there
@@ -257,6 +265,7 @@ function Try({ rule, name }: { rule: Record<string, unknown> | undefined; name: 
             {plural(trial.messages, 'message')}; {trial.cost_us.toFixed(1)} µs each.
             {!trial.is_complete && ' There are more messages than one trial reads.'}
           </p>
+          <NotEvaluated counts={trial.unevaluated} />
           {trial.never_seen.length > 0 && (
             <p>
               <Badge tone="warn">No message had</Badge> {trial.never_seen.join(', ')}: perhaps a name is misspelt.
