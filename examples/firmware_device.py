@@ -201,7 +201,7 @@ def main() -> None:
     parser.add_argument("id", help="device id")
     parser.add_argument("--dir", type=Path, required=True, help="where the device keeps its state and images")
     parser.add_argument("--host", default="127.0.0.1")
-    parser.add_argument("--port", type=int, default=1883)
+    parser.add_argument("--port", type=int, default=18830, help="default: that of `holdfast dev`")
     parser.add_argument("--ca", help="use TLS, and trust the authority in this file")
     parser.add_argument("--password-file", type=Path, help="contains the output of `holdfast device token ID`")
     parser.add_argument("--version", default="1.0.0", help="factory version")

@@ -478,6 +478,8 @@ macro_rules! kinds {
                 $(Event::$kind { .. } => stringify!($kind),)*
                 // They need the actor, and are tested with it in `shell/tests/tombstones.rs`.
                 Event::TombstonePurged | Event::VersionsInherited(_) => unreachable!("no story purges"),
+                // Tested in `shares/control.rs`.
+                Event::RolloutsStopped(_) => unreachable!("no story rolls out a configuration"),
             }
         }
     };

@@ -67,7 +67,10 @@ impl Story {
                 open_devices: true,
                 ..Policy::default()
             },
-            standing: Standing::default(),
+            standing: Standing {
+                level: Level::SPOKEN,
+                ..Standing::default()
+            },
             now: Timestamp(1_000),
             ordinal: 0,
             desired_changes: 0,
@@ -204,8 +207,7 @@ impl Story {
 }
 
 fn start(job: JobId) -> Command {
-    let level = Level::SPOKEN;
-    Command::Share(ShareAsk::Start { job, level })
+    Command::Share(ShareAsk::Start { job })
 }
 
 fn reports(story: &mut Story, json: &str) -> Command {

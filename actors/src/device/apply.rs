@@ -96,6 +96,10 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             require(state.registration.is_some(), "the device is not registered")?;
             state.shares.get_or_insert_default().undo.clone_from(records);
         }
+        Event::RolloutsStopped(jobs) => {
+            require(state.registration.is_some(), "the device is not registered")?;
+            state.shares.get_or_insert_default().stopped_rollouts.clone_from(jobs);
+        }
         Event::SettingsHeld(held) => {
             require(state.registration.is_some(), "the device is not registered")?;
             state.shares.get_or_insert_default().held.clone_from(held);
@@ -237,6 +241,7 @@ fn forget_belongings(state: &mut DeviceState) {
     state.rejections = None;
     if let Some(shares) = &mut state.shares {
         shares.held.clear();
+        shares.stopped_rollouts.clear();
     }
 }
 

@@ -150,8 +150,10 @@ pub enum Event {
     VersionsInherited(Box<VersionFloor>),
     /// From [`crate::level::Level::REJECTIONS`] on.
     Rejections(RejectionEvent),
-    /// All undo records of the device's job executions. From [`crate::level::Level::JOB_CONTROL`] on.
+    /// All undo records of the device's job executions. From [`crate::level::Level::JOB_CONTROL`] on, like the next.
     JobUndoChanged(Vec<super::jobs::PatchUndo>),
+    /// The new value of [`super::Shares::stopped_rollouts`].
+    RolloutsStopped(Vec<super::JobId>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

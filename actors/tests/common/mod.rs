@@ -99,6 +99,7 @@ fn standing() -> Standing {
     };
     Standing {
         version: 1,
+        level: actors::level::Level::SPOKEN,
         orders: orders.collect(),
         configurations: [(TenantId::DEFAULT, vec![configuration])].into(),
         ..Standing::default()
@@ -109,7 +110,7 @@ fn share_ask() -> impl Strategy<Value = ShareAsk> {
     prop_oneof![
         3 => (1..6u64, any::<u32>()).prop_map(|(job, place)| ShareAsk::Take { job: JobId(job), place }),
         1 => Just(ShareAsk::Tend),
-        4 => (1..4u64).prop_map(|job| ShareAsk::Start { job: JobId(job), level: actors::level::Level::SPOKEN }),
+        4 => (1..4u64).prop_map(|job| ShareAsk::Start { job: JobId(job) }),
         1 => number().prop_map(|version| ShareAsk::Seen { version }),
     ]
 }

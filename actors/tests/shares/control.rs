@@ -169,10 +169,25 @@ fn a_patch_stays_once_the_device_has_read_it_and_at_level_1() {
     story.stop(JOB);
     assert_eq!(story.desired(), r#"{"a":1}"#);
 
-    let (mut story, level) = (Story::new(), Level::JOBS);
-    story.assign(JOB, order(desired(r#"{"a":1}"#)));
-    story.ask(Command::Share(ShareAsk::Start { job: JOB, level })).unwrap();
+    let mut story = Story::new();
+    story.standing.level = Level::JOBS;
+    story.job(order(desired(r#"{"a":1}"#)));
     assert!(story.has_order() && story.state.shares().undo.is_empty());
+}
+
+#[test]
+fn a_stopped_rollout_of_a_configuration_reaches_no_further_device() {
+    let mut story = Story::new();
+    let mut rollout = configuration("base", 0, "status = 'enabled'", r#"{"interval":90}"#);
+    rollout.former = Some(Settings::read(None, r#"{"interval":60}"#).unwrap());
+    rollout.job = JOB;
+    story.standing.configurations.insert(TenantId::DEFAULT, vec![rollout]);
+    story.assign(JOB, order(Work::Configure));
+    story.stop(JOB);
+    story.standing.orders.clear();
+    story.stand();
+    story.connect();
+    assert_eq!((story.is().as_str(), story.desired()), ("ended", r#"{"interval":60}"#));
 }
 
 #[test]

@@ -146,7 +146,7 @@ impl CreateJob {
         let is_rolled_out = match jobs.job((self.tenant, known.job)) {
             Some(job) if job.stage.is_active() => job.plan.waves == self.plan.waves,
             Some(job) => job.stage == Stage::Ended,
-            None => known.opened >= EVERYBODY,
+            None => known.opened >= EVERYBODY && known.former.is_none(),
         };
         (is_same && is_rolled_out).then_some(known.job)
     }
@@ -179,10 +179,19 @@ impl CreateJob {
             }
             _ => {}
         }
+        // The settings of a stopped rollout must not reach the other devices as the former ones of the next.
+        let was_stopped = |known: &ConfigurationRecord| match under_way {
+            Some(job) => matches!(job.stage, Stage::Stopping(_) | Stage::Stopped(_)),
+            None => known.opened < EVERYBODY || known.former.is_some(),
+        };
+        let former = known.and_then(|known| match was_stopped(known) {
+            true => known.former.clone(),
+            false => known.current.clone(),
+        });
         let record = ConfigurationRecord {
             priority: wanted.priority,
             current: wanted.settings.clone(),
-            former: known.and_then(|known| known.current.clone()),
+            former,
             job,
             opened: 0,
             updated: now,

@@ -211,8 +211,7 @@ impl Foreman {
 
     /// Returns whether the execution may have started, which uses a permit.
     async fn start(&self, handle: &ShardHandle, key: DeviceKey, id: JobId, job: &Job) -> bool {
-        let level = self.cluster.running.router.level.get();
-        match ask_device(handle, key.clone(), ShareAsk::Start { job: id, level }).await {
+        match ask_device(handle, key.clone(), ShareAsk::Start { job: id }).await {
             Ok(reply) if matches!(&reply.answer, Answer::Started(jobs) if jobs.contains(&id)) => {
                 self.call_method(handle.group.shard, key, id, &job.plan.work);
                 true

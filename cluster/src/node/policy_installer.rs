@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use actors::id::TenantId;
+use actors::level::Level;
 use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::shell::LivePolicy;
 use tokio::sync::watch;
@@ -16,6 +17,7 @@ pub struct PolicyInstaller {
     pub tenants: watch::Receiver<Arc<Tenants>>,
     pub jobs: watch::Receiver<Arc<Jobs>>,
     pub definitions: watch::Receiver<Arc<Definitions>>,
+    pub level: watch::Receiver<Level>,
     pub freshness: Arc<Freshness>,
     pub policy: LivePolicy,
     pub library: Mutex<Library>,
@@ -27,6 +29,7 @@ impl PolicyInstaller {
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let (mut tenants, mut jobs) = (self.tenants.clone(), self.jobs.clone());
         let (mut definitions, mut state) = (self.definitions.clone(), self.freshness.state_changes());
+        let mut level = self.level.clone();
         loop {
             self.install();
             tokio::select! {
@@ -34,6 +37,7 @@ impl PolicyInstaller {
                 changed = tenants.changed() => changed?,
                 changed = jobs.changed() => changed?,
                 changed = definitions.changed() => changed?,
+                changed = level.changed() => changed?,
                 changed = state.changed() => changed?,
             }
         }
@@ -62,6 +66,7 @@ impl PolicyInstaller {
         self.policy.set_enabled_tenants(tenants.all().count() - disabled.len());
 
         let mut standing = jobs.standing();
+        standing.level = *self.level.borrow();
         (standing.is_behind, standing.disabled) = (is_behind, disabled.clone());
         let mut library = self.library.lock().unwrap_or_else(PoisonError::into_inner);
         let mut book = library.read(&definitions);

@@ -281,6 +281,7 @@ pub async fn start(
         tenants: tenants.clone(),
         jobs: jobs.clone(),
         definitions: definitions.clone(),
+        level: level.clone(),
         freshness: service.freshness.clone(),
         policy: config.policy.clone(),
         library: Mutex::default(),

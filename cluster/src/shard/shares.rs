@@ -43,16 +43,20 @@ pub fn before(state: &DeviceState, event: &Event) -> Option<Share> {
 pub fn is_in_head(event: &Event) -> bool {
     matches!(
         event,
-        Event::ShareChanged(_) | Event::SettingsHeld(_) | Event::JobUndoChanged(_) | Event::DeviceDeleted
+        Event::ShareChanged(_)
+            | Event::SettingsHeld(_)
+            | Event::JobUndoChanged(_)
+            | Event::RolloutsStopped(_)
+            | Event::DeviceDeleted
     )
 }
 
 pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut Rows<'_>) {
     if let Some(shares) = &state.shares {
         let mut bytes = codec::encode(shares);
-        // Undo records exist only from level 2 on, so a node of level 1 never reads this suffix.
-        if !shares.undo.is_empty() {
-            codec::encode_into(&mut bytes, &shares.undo);
+        // These exist only from level 2 on, so a node of level 1 never reads this suffix.
+        if !shares.undo.is_empty() || !shares.stopped_rollouts.is_empty() {
+            codec::encode_into(&mut bytes, &(&shares.undo, &shares.stopped_rollouts));
         }
         rows.put(rows.space.shares(key), bytes);
     }
@@ -65,7 +69,7 @@ pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut Rows<'_>) {
 pub fn decode_head(bytes: &[u8]) -> Result<Box<Shares>, codec::CodecError> {
     let (mut shares, used) = codec::decode_prefix::<Box<Shares>>(bytes)?;
     if used < bytes.len() {
-        shares.undo = codec::decode(&bytes[used..])?;
+        (shares.undo, shares.stopped_rollouts) = codec::decode(&bytes[used..])?;
     }
     Ok(shares)
 }

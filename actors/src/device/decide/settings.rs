@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::shares::Scratch;
 use super::DecisionContext;
 use crate::device::document::{parse_object, Json, Object};
-use crate::device::jobs::{at, Halt, Held, JobId, EVERYBODY};
+use crate::device::jobs::{at, Held, JobId, EVERYBODY};
 use crate::device::{Event, Origin, Refusal, Section, SectionWrite, WriteMode};
+use crate::level::Level;
 
 impl DecisionContext<'_> {
     /// An operator does not change what a configuration holds, unless knowingly.
@@ -46,7 +47,7 @@ impl Scratch<'_> {
         }
         let mut wanted: BTreeMap<&[String], (&Json, &str)> = BTreeMap::new();
         for configuration in configurations {
-            let settings = match starting != Some(configuration.job) && self.is_queued_for(configuration.job) {
+            let settings = match starting != Some(configuration.job) && self.keeps_former(configuration.job) {
                 true => configuration.former.as_ref(),
                 false => configuration.settings_for(self.context.key),
             };
@@ -71,11 +72,28 @@ impl Scratch<'_> {
         self.hold(overrides, &former, &wanted);
     }
 
-    /// Whether the device waits for its start in a rollout. Until then it keeps the former settings.
-    fn is_queued_for(&self, job: JobId) -> bool {
-        let order = self.context.policy.standing.order(self.context.key.tenant, job);
-        let is_live = order.is_some_and(|order| !matches!(order.halt, Some(Halt::Stopped(_))));
-        is_live && self.state.shares().of(job).is_some_and(|share| share.queues())
+    /// Whether the rollout has not reached the device, although its wave may be open.
+    fn keeps_former(&self, job: JobId) -> bool {
+        let shares = self.state.shares();
+        let is_live = self
+            .context
+            .policy
+            .standing
+            .order(self.context.key.tenant, job)
+            .is_some();
+        shares.stopped_rollouts.contains(&job) || is_live && shares.of(job).is_some_and(|share| share.queues())
+    }
+
+    /// Records that the rollout was stopped before it reached the device, which therefore keeps the former settings.
+    pub(super) fn skip_rollout(&mut self, job: JobId) {
+        let standing = &self.context.policy.standing;
+        let configurations = standing.configurations_of(self.context.key.tenant);
+        let is_current = |job: &JobId| configurations.iter().any(|configuration| configuration.job == *job);
+        if standing.level >= Level::JOB_CONTROL && is_current(&job) {
+            let known = self.state.shares().stopped_rollouts.iter().copied();
+            let jobs: Vec<JobId> = known.filter(is_current).chain([job]).collect();
+            self.push(Event::RolloutsStopped(jobs));
+        }
     }
 
     fn hold(&mut self, overrides: bool, former: &[Held], wanted: &BTreeMap<&[String], (&Json, &str)>) {

@@ -142,8 +142,8 @@ fn may_matter(command: &Command) -> bool {
 /// What has just happened, as far as shares look at it.
 #[derive(Default)]
 struct Cause {
-    /// The job whose execution may start, and the cluster's feature level.
-    start: Option<(JobId, Level)>,
+    /// The job whose execution may start.
+    start: Option<JobId>,
     firmware: Option<FirmwareReport>,
     /// It has this version of `desired`.
     seen: Option<u64>,
@@ -159,7 +159,7 @@ impl Cause {
         });
         Self {
             start: match command {
-                Command::Share(ShareAsk::Start { job, level }) => Some((*job, *level)),
+                Command::Share(ShareAsk::Start { job }) => Some(*job),
                 _ => None,
             },
             firmware: FirmwareReport::of(command, events, before),
@@ -297,6 +297,9 @@ impl<'a> Scratch<'a> {
             if matches!(share.why, Why::Offline | Why::Unseen) {
                 self.roll_back(share.job);
             }
+            if order.work == Work::Configure {
+                self.skip_rollout(share.job);
+            }
             let detail = if begun { "the order had been issued" } else { "" };
             return self.end(order, share, why, detail);
         }
@@ -385,7 +388,7 @@ impl<'a> Scratch<'a> {
             }
         }
         match cause.start {
-            Some((job, level)) if job == share.job => self.begin(order, share, level),
+            Some(job) if job == share.job => self.begin(order, share),
             _ => self.note(share, Why::Turn, order.until, ""),
         }
     }
@@ -431,7 +434,7 @@ impl<'a> Scratch<'a> {
         }
     }
 
-    fn begin(&mut self, order: &Order, mut share: Share, level: Level) {
+    fn begin(&mut self, order: &Order, mut share: Share) {
         let later = self.now().plus_millis(BUSY_MS).min(order.until);
         let heard = self.session().map_or(0, |session| session.generation);
         let before = self.document(Section::Desired);
@@ -509,7 +512,7 @@ impl<'a> Scratch<'a> {
             desired: Some(patch), ..
         } = &order.work
         {
-            match !has_ended && heard == 0 && level >= Level::JOB_CONTROL {
+            match !has_ended && heard == 0 && self.context.policy.standing.level >= Level::JOB_CONTROL {
                 true => self.save_undo(share.job, patch, &before),
                 false => self.protect(patch),
             }
@@ -670,7 +673,9 @@ impl<'a> Scratch<'a> {
     /// A device that a configuration has come to concern waits for its turn as the others do.
     pub(super) fn queue_for(&mut self, job: JobId) {
         let place = place_of(job, self.context.key);
-        if !self.state.shares().knows(job) && self.state.shares().open.len() < SHARES_MAX {
+        let order = self.context.policy.standing.order(self.context.key.tenant, job);
+        let is_active = order.is_some_and(|order| !matches!(order.halt, Some(Halt::Stopped(_))));
+        if is_active && !self.state.shares().knows(job) && self.state.shares().open.len() < SHARES_MAX {
             self.push(Event::ShareChanged(Box::new(Share::new(job, place, self.now()))));
         }
     }

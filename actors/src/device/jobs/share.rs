@@ -7,7 +7,6 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::undo::PatchUndo;
-use crate::level::Level;
 use crate::time::Timestamp;
 
 /// Shares of one device that have not ended; more are refused.
@@ -225,9 +224,12 @@ pub struct Shares {
     ended: Vec<JobId>,
     /// In the order of their paths.
     pub held: Vec<Held>,
-    /// In the order of the patches. Not part of the format of level 1: the row has it as a suffix.
+    /// In the order of the patches. Like the next, not part of the format of level 1: the row has it as a suffix.
     #[serde(skip)]
     pub undo: Vec<PatchUndo>,
+    /// Rollouts of current configurations that were stopped before they reached the device.
+    #[serde(skip)]
+    pub stopped_rollouts: Vec<JobId>,
 }
 
 impl Shares {
@@ -237,6 +239,7 @@ impl Shares {
             ended: Vec::new(),
             held: Vec::new(),
             undo: Vec::new(),
+            stopped_rollouts: Vec::new(),
         }
     }
 
@@ -304,8 +307,8 @@ pub enum ShareAsk {
         to: String,
     },
     /// As `Tend`, and starts this job's execution if nothing blocks it. No other command starts one, so its sender
-    /// enforces the rate. Never sent between nodes. `level`: the cluster's feature level.
-    Start { job: JobId, level: Level },
+    /// enforces the rate. Never sent between nodes.
+    Start { job: JobId },
 }
 
 /// How the call of a method ended.

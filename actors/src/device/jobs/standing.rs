@@ -13,6 +13,7 @@ use crate::device::document::{parse_object, Json};
 use crate::device::{Message, Status};
 use crate::expr::Expr;
 use crate::id::{DeviceKey, TenantId};
+use crate::level::Level;
 use crate::time::Timestamp;
 
 /// Every place lies below it.
@@ -149,6 +150,8 @@ pub struct Standing {
     pub configurations: BTreeMap<TenantId, Vec<Configuration>>,
     /// The node's catalog is not confirmed: a job may have been stopped, and a configuration may be missing.
     pub is_behind: bool,
+    /// The cluster's feature level.
+    pub level: Level,
     /// Disabled tenants. Their jobs and configurations change no device.
     pub disabled: BTreeSet<TenantId>,
     /// When each tenant was last changed, and so perhaps enabled again.
