@@ -42,6 +42,12 @@ impl Outages {
         downtime: Outage::NONE,
     };
 
+    /// The end of the last outage that overlaps a window.
+    pub fn overlapping(&self, (from, to): (Timestamp, Timestamp)) -> Option<Timestamp> {
+        let overlaps = |outage: &Outage| outage.duration_ms > 0 && outage.end.minus_millis(outage.duration_ms) < to;
+        self.after(from).filter(overlaps).map(|outage| outage.end).max()
+    }
+
     /// Those that ended after `heard_at`.
     pub fn after(&self, heard_at: Timestamp) -> impl Iterator<Item = Outage> {
         let all = [self.takeover, self.leaderless, self.downtime];

@@ -2,8 +2,10 @@
 //!
 //! A node knows only the revisions that it has read since it started.
 
+use std::borrow::Cow;
+
 use super::given::Window;
-use super::{Rule, Track};
+use super::{GroupWindow, Rule, Track, Tracks};
 use crate::expr::Expr;
 use crate::level::Level;
 
@@ -53,5 +55,21 @@ impl Rule {
             // The reorder buffer of a rule without a window holds the values that its alarms show.
             && (self.time.is_none() || self.window != Window::None || self.shown == other.shown)
             && self.silent_ms.is_some() == other.silent_ms.is_some()
+    }
+}
+
+impl GroupWindow {
+    /// The same window at the revision of a device's track, if an edit between the two kept the sums. Devices migrate
+    /// one by one, and a group must not be evaluated by a part of them.
+    pub fn across_edits(&self, rule: Option<&Rule>, tracks: &Tracks) -> Cow<'_, Self> {
+        let is_shared = |revision| rule.and_then(|rule| rule.shares_state_with(revision)) == Some(true);
+        match tracks.of(&self.rule).map(|track| track.head.revision) {
+            Some(revision) if revision != self.revision && is_shared(revision) && is_shared(self.revision) => {
+                let mut window = self.clone();
+                window.revision = revision;
+                Cow::Owned(window)
+            }
+            _ => Cow::Borrowed(self),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Edits of a rule, alarms cleared by hand, outages of the server, and readings that cannot be evaluated.
 
-use actors::rules::{follow_after_outages, Outage, Outages, Severity};
+use actors::rules::{follow_after_outages, GroupWindow, Outage, Outages, Severity};
 
 use super::*;
 
@@ -229,6 +229,43 @@ fn silence_alarms_wait_for_a_grace_period_after_an_outage() {
             follow_after_outages(&outages, &mut story.memo, device, (&[], true), rules, at);
             assert_eq!(story.alarm().is_some(), is_raised, "{silent}, {outage_ms}, {after_ms}");
         }
+    }
+}
+
+#[test]
+fn a_window_that_an_outage_left_empty_raises_no_alarm() {
+    let mut story = Story::of(
+        "quiet",
+        json!({ "window": { "tumbling": "1m" }, "raise": "count() < 1" }),
+    );
+    story.heat(20.0);
+    let end = Timestamp(START + 60 * MIN + SEC);
+    let duration_ms = 60 * MIN;
+    let outages = Outages {
+        leaderless: Outage { end, duration_ms },
+        ..Outages::NONE
+    };
+    for (after_ms, is_raised) in [(0, false), (MIN, false), (2 * MIN, true)] {
+        let device = (&story.key, &mut story.state);
+        let rules = (&*story.rules, &Steps::default());
+        let at = end.plus_millis(after_ms);
+        follow_after_outages(&outages, &mut story.memo, device, (&[], true), rules, at);
+        assert_eq!(story.alarm().is_some(), is_raised, "{after_ms}");
+    }
+}
+
+#[test]
+fn a_group_counts_devices_that_have_not_seen_an_edit_yet() {
+    let rule = json!({ "per": "tags.site", "window": { "tumbling": "1m" }, "raise": "avg(body.t) > 80" });
+    for (raise, is_counted) in [("avg(body.t) > 50", true), ("avg(body.p) > 50", false)] {
+        let mut story = Story::of("warm", rule.clone());
+        story.write(Section::Tags, json!({ "site": "north" }));
+        story.heat(60.0);
+        story.install(&with(&rule, "raise", json!(raise)), true);
+        let (edited, tracks) = (&*story.rules.all[0], story.state.rules.as_deref().unwrap());
+        let window = GroupWindow::latest(edited, Timestamp(START + MIN + 10 * SEC));
+        let (_, sums) = window.across_edits(Some(edited), tracks).part(tracks).unwrap();
+        assert_eq!(!sums.is_empty(), is_counted, "{raise}");
     }
 }
 

@@ -25,6 +25,8 @@ impl Request for SumGroups {
         let Self { shard, tenant, window } = self;
         let handle = service.led(shard)?;
         barrier(&handle).await?;
+        let book = service.policy.get().rules;
+        let rule = book.of(tenant).and_then(|rules| rules.get(&window.rule)).cloned();
         let read = move || {
             let (space, view) = handle.group.shared.pinned()?;
             let KeyRange { from, to } = space.rules_of(tenant);
@@ -37,7 +39,7 @@ impl Request for SumGroups {
                 if is_group(&device.device) {
                     let alarm = tracks.of(&window.rule).and_then(|track| track.alarm.as_ref());
                     found.alarmed.extend(alarm.and_then(|alarm| alarm.group.clone()));
-                } else if let Some((group, sums)) = window.part(&tracks) {
+                } else if let Some((group, sums)) = window.across_edits(rule.as_deref(), &tracks).part(&tracks) {
                     found.add(group, &sums);
                 }
                 found.groups.len() <= RULE_GROUPS_MAX

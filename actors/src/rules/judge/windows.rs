@@ -157,11 +157,19 @@ impl Judge<'_> {
                 return;
             };
             let (window, restore) = ((until.minus_millis(size_ms), until), self.rules.restore);
-            let is_incomplete = restore.overlaps_outage(window, self.now);
-            let is_empty = !is_incomplete && self.judge(rule, None, window);
+            let restored = restore
+                .overlaps_outage(window, self.now)
+                .then(|| restore.outage_end(self.now));
+            // A window that is empty because of an outage says nothing about the device.
+            let has_data = self
+                .panes(rule)
+                .iter()
+                .any(|pane| (window.0..until).contains(&pane.begin));
+            let outage_end = restored.or(self.outages.overlapping(window).filter(|_| !has_data));
+            let is_empty = outage_end.is_none() && self.judge(rule, None, window);
             let mut next = until.plus_millis(hop_ms);
-            if is_incomplete {
-                next = next.max(Timestamp(restore.outage_end(self.now).0 / hop_ms * hop_ms));
+            if let Some(end) = outage_end {
+                next = next.max(Timestamp(end.0 / hop_ms * hop_ms));
             }
             let head = Head {
                 until: (!is_empty).then_some(next),
