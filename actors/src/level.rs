@@ -70,6 +70,8 @@ impl Level {
     pub const CONSUMER_SESSIONS: Self = Self(2);
     /// The consumer groups of routes do not count against the limit of consumers' groups.
     pub const ROUTE_GROUP_SLOTS: Self = Self(2);
+    /// Rules send reminders, and webhooks of rules and routes have templates.
+    pub const NOTIFICATION_OPTIONS: Self = Self(2);
     /// The highest that this program speaks.
     pub const SPOKEN: Self = Self(2);
 

@@ -23,6 +23,8 @@ mod event_time_model;
 mod groups;
 #[path = "alarms/jobs.rs"]
 mod jobs;
+#[path = "alarms/reminders.rs"]
+mod reminders;
 #[path = "alarms/restore.rs"]
 mod restore;
 

@@ -42,6 +42,8 @@ pub struct Notice {
     pub quiet: Option<Window>,
     pub subject: Option<String>,
     pub text: Option<String>,
+    /// A template for the JSON body of a webhook.
+    pub body: Option<String>,
 }
 
 /// Where a notice goes.
@@ -101,6 +103,7 @@ pub(super) struct Given {
     quiet: Option<QuietGiven>,
     subject: Option<String>,
     text: Option<String>,
+    body: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -140,7 +143,7 @@ struct QuietGiven {
 }
 
 const KNOWN: &str = "webhook, email, mqtt, kafka, twin, message, method, job or disable";
-const ONLY_FOR_TOLD: &str = "wait, quiet, subject and text are for those who are told something; a job may wait";
+const ONLY_FOR_TOLD: &str = "wait, quiet, subject, text and body apply only to destinations; a job may wait";
 
 impl Given {
     /// Whether it needs no device of its own, which a group has not.
@@ -167,7 +170,8 @@ impl Given {
         ];
         let mut ways = notices.into_iter().flatten();
         let mut deeds = deeds.into_iter().flatten();
-        let is_for_people = self.quiet.is_some() || self.subject.is_some() || self.text.is_some();
+        let is_for_people =
+            self.quiet.is_some() || self.subject.is_some() || self.text.is_some() || self.body.is_some();
         let has_more = is_for_people || self.wait.is_some();
         match (ways.next(), deeds.next(), ways.next(), deeds.next()) {
             (None, Some(_), None, None) if has_more => Err(ONLY_FOR_TOLD.to_owned()),
@@ -183,14 +187,20 @@ impl Given {
                 for (name, text, max) in [
                     ("subject", &self.subject, SUBJECT_BYTES_MAX),
                     ("text", &self.text, TEXT_BYTES_MAX),
+                    ("body", &self.body, TEXT_BYTES_MAX),
                 ] {
                     if text.as_ref().is_some_and(|text| text.len() > max) {
                         return Err(format!("{name} has more than {max} bytes"));
                     }
                 }
-                let is_mail = matches!(way, Way::Email(_));
-                if !is_mail && (self.subject.is_some() || self.text.is_some()) {
-                    return Err("subject and text are for email; others get JSON".to_owned());
+                let has_text = self.subject.is_some() || self.text.is_some();
+                if has_text && !matches!(way, Way::Email(_) | Way::Webhook(_)) {
+                    return Err(
+                        "subject and text are for email and webhooks with a format; others get JSON".to_owned(),
+                    );
+                }
+                if self.body.is_some() && (has_text || !matches!(way, Way::Webhook(_))) {
+                    return Err("body applies only to a webhook, and replaces subject and text".to_owned());
                 }
                 let wait = self.wait.map(|text| between("wait", &text, 0, DAY_MS)).transpose()?;
                 Ok(Action::Notice(Box::new(Notice {
@@ -198,12 +208,26 @@ impl Given {
                     quiet: self.quiet.map(quiet).transpose()?,
                     subject: self.subject,
                     text: self.text,
+                    body: self.body,
                     way,
                 })))
             }
             _ => Err(format!("each part says exactly one thing: {KNOWN}")),
         }
     }
+}
+
+/// Parses `remind` into milliseconds.
+///
+/// # Errors
+/// It is out of range, or `then` names no destination.
+pub(super) fn reminder_interval(text: Option<&str>, then: &[Action]) -> Result<Option<u64>, String> {
+    let Some(text) = text else { return Ok(None) };
+    let notifies = |action: &Action| matches!(action, Action::Notice(notice) if notice.way.destination().is_some());
+    if !then.iter().any(notifies) {
+        return Err("remind needs a destination in then: webhook, email, mqtt or kafka".to_owned());
+    }
+    between("remind", text, 10_000, 30 * DAY_MS).map(Some)
 }
 
 fn quiet(given: QuietGiven) -> Result<Window, String> {

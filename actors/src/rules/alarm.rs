@@ -94,6 +94,9 @@ pub enum Change {
     Refused,
     /// Its rule's severity or destinations were edited. From [`crate::level::Level::ALARM_EDITS`] on.
     Edited,
+    /// The alarm is still active after the rule's `remind` interval. From
+    /// [`crate::level::Level::NOTIFICATION_OPTIONS`] on.
+    Reminded,
 }
 
 impl Change {
@@ -110,6 +113,7 @@ impl Change {
             Self::Cleared => "cleared",
             Self::Refused => "refused",
             Self::Edited => "edited",
+            Self::Reminded => "reminded",
         }
     }
 }
@@ -165,9 +169,26 @@ impl Alarm {
         }
     }
 
+    /// The start of the reminder interval. `None`: the alarm gets no reminders in this state.
+    pub(super) fn last_notified(&self) -> Option<Timestamp> {
+        if self.shadow || self.state() != AlarmState::Active {
+            return None;
+        }
+        let notifies = |step: &&Step| matches!(step.change, Change::Raised | Change::Woke | Change::Reminded);
+        self.steps
+            .iter()
+            .rfind(notifies)
+            .map(|step| step.at)
+            .max(self.raised_at)
+    }
+
     /// Notes what has happened.
     #[must_use]
     pub(super) fn after(mut self, step: Step) -> Self {
+        // Only the last reminder is kept, so reminders do not evict the history.
+        if step.change == Change::Reminded {
+            self.steps.retain(|known| known.change != Change::Reminded);
+        }
         if self.steps.len() >= STEPS_MAX {
             self.steps.remove(1);
         }

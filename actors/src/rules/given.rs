@@ -61,6 +61,7 @@ struct Given {
     silent: Option<String>,
     hold: Option<String>,
     severity: Option<String>,
+    remind: Option<String>,
     #[serde(default)]
     latch: bool,
     #[serde(default)]
@@ -120,6 +121,8 @@ pub struct Rule {
     pub(super) hold_ms: u64,
     pub severity: Severity,
     pub(super) latch: bool,
+    /// The interval of reminders for an active alarm.
+    pub remind_ms: Option<u64>,
     pub shadow: bool,
     /// The source of the event time; `None`: the rule uses the time of storing.
     pub time: Option<TimeSource>,
@@ -350,6 +353,7 @@ impl Rule {
             hold_ms,
             severity: severity.transpose()?.unwrap_or_default(),
             latch: given.latch,
+            remind_ms: action::reminder_interval(given.remind.as_deref(), &then)?,
             shadow: given.mode == Mode::Shadow,
             time: time.filter(|_| reads_telemetry),
             uses_previous,

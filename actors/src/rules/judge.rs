@@ -348,11 +348,19 @@ impl<'a> Judge<'a> {
                 alarm.snoozed_until = None;
                 self.change(&rule.name, alarm, (Change::Woke, "", ""));
             }
+            Some(alarm) if self.next_reminder(rule, &alarm).is_some_and(|at| at <= self.now) => {
+                self.change(&rule.name, alarm, (Change::Reminded, "", ""));
+            }
             _ => {}
         }
         if let Some(head) = self.track(&rule.name).map(|track| track.head) {
             self.move_to(rule, head, None);
         }
+    }
+
+    fn next_reminder(&self, rule: &Rule, alarm: &Alarm) -> Option<Timestamp> {
+        let interval_ms = rule.remind_ms?;
+        Some(self.left(alarm.last_notified()?, interval_ms).unwrap_or(self.now))
     }
 
     /// Whom rules concern may have changed, and so may the rules.
@@ -503,7 +511,7 @@ impl<'a> Judge<'a> {
             Some(rule) => {
                 let is_told = |place: usize, is_destination: bool| match change {
                     Change::Raised => place < rule.then.len(),
-                    Change::Woke => place < rule.then.len() && is_destination,
+                    Change::Woke | Change::Reminded => place < rule.then.len() && is_destination,
                     Change::Cleared => place >= rule.then.len() || is_destination,
                     _ => false,
                 };
@@ -518,11 +526,18 @@ impl<'a> Judge<'a> {
                     .chain(deferred)
                     .collect()
             }
-            None if change == Change::Cleared => alarm.told.iter().map(ToString::to_string).enumerate().collect(),
             None => Vec::new(),
         };
         if change == Change::Cleared {
             edits::add_former_destinations(&mut wanted, alarm);
+        } else if change == Change::Reminded {
+            // Reminders do not accumulate during quiet hours or an outage of the destination.
+            let pending = self.state.rules.as_deref().map_or(&[][..], |tracks| &tracks.owed);
+            wanted.retain(|(_, to)| {
+                !pending
+                    .iter()
+                    .any(|owed| &*owed.rule == rule && &*owed.to == to.as_str())
+            });
         }
         let last = self
             .state
@@ -594,7 +609,8 @@ impl<'a> Judge<'a> {
             self.silent_from(heard_at, silent_ms).unwrap_or(now)
         });
         let snoozed = alarm.and_then(|alarm| alarm.snoozed_until);
-        let wanted = [held, window, silence, snoozed].into_iter().flatten().min()?;
+        let reminder = alarm.and_then(|alarm| self.next_reminder(rule, alarm));
+        let wanted = [held, window, silence, snoozed, reminder].into_iter().flatten().min()?;
         // To look too early does no harm, and each message would move it otherwise.
         Some(match head.due {
             Some(known) if now < known && known <= wanted => known,

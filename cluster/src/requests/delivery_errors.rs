@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{Request, Service};
 
 /// Twice the longest backoff of the sender: an error that is not repeated in this time is outdated.
-const RETENTION: Duration = Duration::from_secs(600);
+pub const RETENTION: Duration = Duration::from_secs(600);
 
 /// By tenant and destination, with the time of the failure.
 #[derive(Default)]
@@ -40,12 +40,13 @@ impl Request for SetDeliveryError {
     }
 }
 
+/// Of one tenant, or of all.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListDeliveryErrors(pub TenantId);
+pub struct ListDeliveryErrors(pub Option<TenantId>);
 
-/// Reasons by destination.
+/// Reasons by tenant and destination.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct DeliveryErrors(pub BTreeMap<String, String>);
+pub struct DeliveryErrors(pub BTreeMap<(TenantId, String), String>);
 
 impl Request for ListDeliveryErrors {
     type Answer = DeliveryErrors;
@@ -54,8 +55,8 @@ impl Request for ListDeliveryErrors {
         let errors = service.delivery_errors.0.lock().unwrap_or_else(PoisonError::into_inner);
         let own = errors
             .iter()
-            .filter(|((tenant, _), (_, at))| *tenant == self.0 && at.elapsed() < RETENTION)
-            .map(|((_, destination), (reason, _))| (destination.clone(), reason.clone()));
+            .filter(|((tenant, _), (_, at))| self.0.is_none_or(|wanted| wanted == *tenant) && at.elapsed() < RETENTION)
+            .map(|(key, (reason, _))| (key.clone(), reason.clone()));
         Ok(DeliveryErrors(own.collect()))
     }
 }

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::config::Secret;
 use cluster::Address;
+use reqwest::header::HeaderMap;
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 
@@ -34,7 +35,7 @@ pub struct Destination {
     pub user: Option<String>,
     /// For Kafka. `None`: negotiated with the broker.
     pub sasl_mechanism: Option<SaslMechanism>,
-    /// A password, or what a webhook's requests are signed with.
+    /// A password, the key that signs a webhook's requests, or PagerDuty's routing key.
     pub secret: Option<Secret>,
     /// Who vouches for it. `None`: those whom the machine believes.
     pub roots: Option<Vec<CertificateDer<'static>>>,
@@ -44,6 +45,32 @@ pub struct Destination {
     pub plaintext: bool,
     /// Who writes, and to whom; there for mail.
     pub mail: Option<Mail>,
+    /// The payload format of a webhook. `None`: Holdfast's own.
+    pub format: Option<WebhookFormat>,
+    /// Added to a webhook's requests. Every value is marked as sensitive, so `Debug` hides it.
+    pub headers: HeaderMap,
+}
+
+/// A built-in payload format for notifications.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WebhookFormat {
+    Slack,
+    Teams,
+    PagerDuty,
+    Alertmanager,
+}
+
+impl WebhookFormat {
+    pub const ALL: [Self; 4] = [Self::Slack, Self::Teams, Self::PagerDuty, Self::Alertmanager];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Slack => "slack",
+            Self::Teams => "teams",
+            Self::PagerDuty => "pagerduty",
+            Self::Alertmanager => "alertmanager",
+        }
+    }
 }
 
 /// How a route authenticates to Kafka.
@@ -77,6 +104,31 @@ pub struct Mail {
 impl Destination {
     pub fn is_for(&self, tenant: &str) -> bool {
         self.tenants.iter().any(|known| known == tenant || known == EVERYBODY)
+    }
+
+    /// Removes this destination's secrets from a response, which may quote the request. Very short values are kept,
+    /// because they would match ordinary words.
+    pub fn redact(&self, response: &str) -> String {
+        let mut secrets: Vec<&str> = Vec::new();
+        secrets.extend(
+            self.secret
+                .iter()
+                .filter_map(|secret| std::str::from_utf8(&secret.0).ok()),
+        );
+        for value in self.headers.values().filter_map(|value| value.to_str().ok()) {
+            // The last word of `Bearer TOKEN`.
+            secrets.extend([value, value.rsplit(' ').next().unwrap_or_default()]);
+        }
+        if let Place::Webhook(url) = &self.place {
+            let (path, query) = (url.path(), url.query().unwrap_or_default());
+            secrets.extend([path, query]);
+            let parts = path.split('/').chain(query.split(['&', '=']));
+            secrets.extend(parts.filter(|part| part.len() >= 8));
+        }
+        secrets.retain(|secret| secret.len() >= 4);
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        let redact = |text: String, secret: &str| text.replace(secret, "[redacted]");
+        secrets.into_iter().fold(response.to_owned(), redact)
     }
 }
 

@@ -43,10 +43,10 @@ pub struct About {
 }
 
 /// What templates may name.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Scene {
     pub rule: String,
-    /// `raised`, `cleared` or `woke`.
+    /// `raised`, `cleared`, `woke` or `reminded`.
     pub change: &'static str,
     pub severity: &'static str,
     /// How many alarms it is about; the first [`TOLD_MAX`] are told.
@@ -70,7 +70,7 @@ impl About {
     }
 }
 
-fn environment() -> Environment<'static> {
+pub(crate) fn environment() -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_fuel(Some(FUEL));
     environment.set_undefined_behavior(UndefinedBehavior::Chainable);
@@ -84,7 +84,7 @@ pub fn check(template: &str) -> Result<(), String> {
     checked.map_err(|error| reason(&error))
 }
 
-fn reason(error: &minijinja::Error) -> String {
+pub(crate) fn reason(error: &minijinja::Error) -> String {
     let line = error.line().map(|line| format!(" in line {line}")).unwrap_or_default();
     format!(
         "{}{line}",
@@ -111,13 +111,36 @@ impl Letter {
             text,
         }
     }
+
+    /// As [`Self::write`], for templates of `then`, which serve every change of an alarm. A subject that would read
+    /// as if the alarm was raised gets the prefix `[cleared]` or `[reminder]`.
+    pub fn write_marked(scene: &Scene, subject: Option<&str>, text: Option<&str>) -> Self {
+        let mut letter = Self::write(scene, subject, text);
+        let Some(mark) = mark(scene.change).filter(|_| subject.is_some()) else {
+            return letter;
+        };
+        let mut raised = scene.clone();
+        raised.change = "raised";
+        for about in raised.alarms.iter_mut().chain([&mut raised.first]) {
+            about.state = "active";
+        }
+        if Self::write(&raised, subject, None).subject == letter.subject {
+            letter.subject.insert_str(0, &format!("[{mark}] "));
+        }
+        letter
+    }
+}
+
+fn mark(change: &str) -> Option<&'static str> {
+    match change {
+        "cleared" => Some("cleared"),
+        "reminded" => Some("reminder"),
+        _ => None,
+    }
 }
 
 fn own_subject(scene: &Scene) -> String {
-    let mark = match scene.change {
-        "cleared" => "cleared",
-        _ => scene.severity,
-    };
+    let mark = mark(scene.change).unwrap_or(scene.severity);
     let whom = match scene.count {
         1 => Cow::Borrowed(scene.first.device.as_str()),
         count => Cow::Owned(format!("{} devices", grouped(count))),
@@ -186,6 +209,19 @@ mod tests {
         let many = Letter::write(&scene(10_212), None, None);
         assert_eq!(many.subject, "[critical] hot-pump: 10,212 devices");
         assert!(many.text.contains("10,211 others"), "{}", many.text);
+    }
+
+    #[test]
+    fn only_a_raised_alarm_has_the_subject_of_one() {
+        for (change, template, expected) in [
+            ("raised", "Oil change: {{ device }}", "Oil change: pump-7"),
+            ("cleared", "Oil change: {{ device }}", "[cleared] Oil change: pump-7"),
+            ("reminded", "{{ count }} silent", "[reminder] 1 silent"),
+            ("cleared", "{{ device }} {{ change }}", "pump-7 cleared"),
+        ] {
+            let scene = Scene { change, ..scene(1) };
+            assert_eq!(Letter::write_marked(&scene, Some(template), None).subject, expected);
+        }
     }
 
     #[test]

@@ -31,6 +31,9 @@ pub struct Route {
     pub to: String,
     #[serde(default)]
     pub from: Begin,
+    /// For a webhook: a template for the JSON body of one request per record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
 }
 
 /// Where a new route begins.
@@ -195,6 +198,7 @@ mod tests {
             condition: Some(condition.to_owned()),
             to: "pager".to_owned(),
             from: Begin::End,
+            body: None,
         };
         for (feed, condition, expected) in [
             (

@@ -19,6 +19,7 @@ mod csv;
 mod dead_letters;
 mod delivery;
 pub mod demo;
+mod destination;
 mod device;
 mod enrollment;
 pub mod environment;
@@ -153,6 +154,12 @@ enum Command {
         after_help = "Example:\n  holdfast delivery list --state dead\n  holdfast delivery replay 3:pump-7"
     )]
     Delivery(delivery::DeliveryCommand),
+    /// List and test the webhooks, mail servers and brokers that rules and routes use
+    #[command(
+        subcommand,
+        after_help = "Example:\n  holdfast destination list\n  holdfast destination test pager"
+    )]
+    Destination(destination::DestinationCommand),
     /// Manage enrollment groups, by which devices register themselves
     #[command(
         subcommand,
@@ -286,6 +293,7 @@ fn dispatch(cli: Cli, program: Program) -> Result<u8, Failure> {
         Command::Table(command) => wait(table::run(command, output)),
         Command::Alarm(command) => wait(alarm::run(command, output)),
         Command::Delivery(command) => wait(delivery::run(command, output)),
+        Command::Destination(command) => wait(destination::run(command, output)),
         Command::Enrollment(command) => wait(enrollment::run(command, output)),
         Command::Artifact(command) => wait(artifact::run(command, output)),
         Command::Audit(command) => wait(audit::run(command, output)),

@@ -100,6 +100,7 @@ const PROSE: &[(&str, &str)] = &[
     ("alarm snooze", "Nobody hears of the alarm until then. If it is still there, they hear again."),
     ("delivery list", "Notices that wait for their destination, and those that nobody took for three days or that were refused for good."),
     ("delivery replay", "Tries a dead notice again, for as long as a new one."),
+    ("destination test", "The node that receives the request sends one test notification and reports the receiver's response. PagerDuty and Alertmanager get an alert of severity info, which is resolved at once."),
     ("configuration explain", "For each setting that a configuration holds: its value, the configuration it comes from, and those that it hides."),
     ("device rejected", "Lists the last 32 messages that were not stored because of their topic, size or content, with the reason and the start of the payload. MQTT 3.1.1 cannot report a rejection, so such a device received a normal PUBACK."),
     ("device telemetry", "Prints stored messages in the order of their seq, which has no gaps. Bodies that are JSON are shown as JSON, others as base64."),
@@ -132,6 +133,7 @@ const ENDS: &[(&str, &str)] = &[
     ("table", "0 done; 64 invalid command line; 65 refused: a file that is no table, no such table, or your token does not permit it; 69 no node answers, or the outcome is unknown (the text says which)"),
     ("alarm", "0 done; 64 invalid command line; 65 refused: no such alarm, or your token does not permit it; 69 no node answers, or the outcome is unknown (the text says which)"),
     ("delivery", "0 done; 64 invalid command line; 65 refused: no such notice, or your token does not permit it; 69 no node answers, or the outcome is unknown (the text says which)"),
+    ("destination", "0 done; 64 invalid command line; 65 refused: no such destination, or your token does not permit it; 69 no node answers, or the test notification failed"),
     ("cluster rewrap", "0 every key is wrapped by the root key in use; 1 some are wrapped by one that the nodes do not have; 64 invalid command line; 65 refused; 69 nothing answers"),
 ];
 

@@ -31,7 +31,7 @@ pub enum RouteCommand {
         after_help = "Example:\n  holdfast route put hot.toml\n\nThe file:\n  name = \"hot\"\n  feed = \"telemetry\"\n  where = \"body.temperature > 80\"\n  to = \"pager\""
     )]
     Put {
-        /// TOML or JSON file with name, feed, where, to and from; - reads standard input
+        /// TOML or JSON file with name, feed, where, to, body and from; - reads standard input
         #[arg(value_name = "FILE", value_parser = typed::path())]
         file: PathBuf,
         /// Its name, instead of the one in the file

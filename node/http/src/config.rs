@@ -5,11 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::id::TenantId;
 use cluster::config::Secret;
+use futures::future::LocalBoxFuture;
 use node_backup::origin::Origin;
 use node_backup::Service;
 use node_base::audit::Desk;
-use node_base::destinations::Destinations;
+use node_base::backend::Backend;
+use node_base::destinations::{Destination, Destinations};
 use node_base::gate::Gates;
 use node_base::identity::Hub;
 use node_base::provisioning::Registrar;
@@ -41,6 +44,10 @@ impl fmt::Debug for Token {
         f.write_str("Token(…)")
     }
 }
+
+/// Sends a test notification for a tenant. The error is the reason, without secrets.
+pub type DestinationTest =
+    fn(Arc<dyn Backend>, TenantId, Arc<Destination>) -> LocalBoxFuture<'static, Result<(), String>>;
 
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
@@ -89,6 +96,8 @@ pub struct HttpConfig {
     pub origin: Option<Origin>,
     /// Where routes may lead. Default: nowhere.
     pub destinations: Arc<Destinations>,
+    /// Default: none, and tests fail.
+    pub destination_test: Option<DestinationTest>,
     /// Seals what browsers keep of tokens. Default: as a cluster without a secret.
     pub seal: Arc<Seal>,
 }
@@ -139,6 +148,7 @@ impl HttpConfig {
             images: None,
             origin: None,
             destinations: Arc::default(),
+            destination_test: None,
             seal: Arc::new(Seal::derived_from(&Secret(Vec::new()))),
         }
     }

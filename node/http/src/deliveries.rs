@@ -28,7 +28,7 @@ pub struct DeliveryView {
     pub state: &'static str,
     pub device: String,
     pub rule: String,
-    /// `raised`, `cleared` or `woke`.
+    /// `raised`, `cleared`, `woke` or `reminded`.
     pub change: &'static str,
     /// Kind and name of a destination, as `webhook/pager`; a job, as `job/3fa9…`; empty: a method of the device;
     /// `device/action`: a device action that waits for the resume after a restore.
@@ -104,10 +104,10 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
     let sender = backend.leader(ShardId::CATALOG);
     if let Some(sender) = sender.filter(|_| waiting && backend.level() >= Level::DEAD_LETTERS) {
         // The list is useful without the reasons.
-        let errors = context.ask(sender, ListDeliveryErrors(context.tenant)).await;
+        let errors = context.ask(sender, ListDeliveryErrors(Some(context.tenant))).await;
         let errors = errors.unwrap_or_default().0;
         for item in items.iter_mut().filter(|item| item.reason.is_none()) {
-            item.reason = errors.get(&item.to).cloned();
+            item.reason = errors.get(&(context.tenant, item.to.clone())).cloned();
         }
     }
     Ok(HttpResponse::Ok().json(DeliveryList { items, has_more }))

@@ -37,6 +37,8 @@ pub struct RouteGiven {
     /// Where a new route begins: `end` (the default) or `oldest`.
     #[serde(default)]
     from: RouteBegin,
+    /// For a webhook: a Jinja template with `number` and `event` for the JSON body. Each record is then one request.
+    body: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, ToSchema)]
@@ -55,6 +57,8 @@ pub struct RouteView {
     pub condition: Option<String>,
     pub to: String,
     pub from: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
     pub updated_at: String,
     pub by: String,
     /// Records of the feed that it has still to look at; null where a shard did not answer.
@@ -154,6 +158,7 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
         feed: given.feed,
         condition: given.condition.filter(|condition| !condition.trim().is_empty()),
         to: given.to,
+        body: given.body,
         from: match given.from {
             RouteBegin::End => Begin::End,
             RouteBegin::Oldest => Begin::Oldest,
@@ -162,6 +167,7 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
     let read = wanted.read().map_err(|why| Problem::new(Kind::InvalidBody, why))?;
     super::devices::check_level(&context, read.condition.as_ref().map(actors::expr::Expr::level))?;
     check_destination(&context, &wanted.to)?;
+    super::destinations::check_route(&context, &wanted)?;
     if !context.app.backend.has_feeds() {
         let detail = "no feeds are written: feed.keep is 0s, or a node is still to be upgraded";
         return Err(Problem::new(Kind::ClusterConflict, detail));
@@ -295,6 +301,7 @@ fn view(
         condition: route.condition,
         to: route.to,
         from: route.from.name(),
+        body: route.body,
         updated_at: stamp::text(definition.changed),
         by: definition.changed_by.clone(),
         behind: behind.sum(),

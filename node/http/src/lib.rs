@@ -23,6 +23,7 @@ mod credentials;
 mod cursor;
 mod dead_letters;
 mod deliveries;
+mod destinations;
 mod devices;
 mod dps;
 mod drills;

@@ -84,6 +84,7 @@ kinds! {
     GroupNotFound = 404 "group-not-found" "The tenant has no such consumer group";
     DeadLetterNotFound = 404 "dead-letter-not-found" "The route has no such dead letter";
     RouteNotFound = 404 "route-not-found" "The tenant has no such route";
+    DestinationNotFound = 404 "destination-not-found" "The tenant has no such destination";
     RuleNotFound = 404 "rule-not-found" "The tenant has no such rule or table";
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notice";
     RunNotFound = 404 "run-not-found" "The node knows no such run of a drill";

@@ -12,6 +12,7 @@ use utoipa::OpenApi;
 
 use super::auth::{authenticate, guard, Needs};
 use super::dead_letters;
+use super::destinations;
 use super::problem::{Kind, Problem};
 use super::{
     alarms, artifacts, audit, azure, backups, cluster, configurations, console, copies, credentials, deliveries,
@@ -180,6 +181,9 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/deliveries" { get Token(DevicesRead) => deliveries::list }
     "/v1/deliveries/{id}" { delete Token(TwinsWrite) => deliveries::drop_one }
     "/v1/deliveries/{id}/replay" { post Token(TwinsWrite) => deliveries::replay }
+    "/v1/destinations" { get Token(DevicesRead) => destinations::list }
+    "/v1/destinations/{name}/test" { post Token(MessagesWrite) => destinations::test }
+    "/v1/cluster/destination-failures" { get Token(ClusterRead) => destinations::list_failures }
     "/v1/receipts/{receipt}" { get Token(DevicesRead) => cluster::receipt }
     "/v1/cluster" { get Token(ClusterRead) => cluster::get }
     "/v1/cluster/shards/{id}/digest" { get Token(ClusterRead) => cluster::digest }

@@ -18,6 +18,7 @@ use utoipa::ToSchema;
 
 use super::body::{Body, JSON};
 use super::context::Context;
+use super::destinations;
 use super::etag::{self, IfMatch};
 use super::membership::admin;
 use super::problem::{Kind, Problem};
@@ -277,6 +278,9 @@ fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
     let tenants = context.app.backend.tenants().borrow().clone();
     let tenant = tenants.get(context.tenant).map_or("", |tenant| &tenant.name);
     let known = context.app.live.destinations();
+    if rule.remind_ms.is_some() {
+        destinations::require_level(context, "remind")?;
+    }
     for action in rule.then.iter().chain(&rule.after) {
         let needed = match action {
             Action::Do(command) => Some(match &**command {
@@ -301,6 +305,7 @@ fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
                         if !own.contains(&wanted) {
                             return Err(Problem::new(Kind::InvalidBody, no_destination(kind, wanted, &own)));
                         }
+                        destinations::check_webhook_action(context, notice, &known[wanted])?;
                         None
                     }
                 }

@@ -167,7 +167,10 @@ fn read(context: &Context, name: &str, body: &Body) -> Result<Rule, Problem> {
         }
     };
     let rule = super::rules::read(name, &text)?;
-    rule.ok_or_else(|| Problem::new(Kind::InvalidBody, "the rule is off: mode = \"off\""))
+    let mut rule = rule.ok_or_else(|| Problem::new(Kind::InvalidBody, "the rule is off: mode = \"off\""))?;
+    // Reminders raise no alarms, and would use up the backtest's steps.
+    rule.remind_ms = None;
+    Ok(rule)
 }
 
 fn period(context: &Context) -> Result<(Timestamp, Timestamp), Problem> {

@@ -17,4 +17,5 @@ mod service;
 mod trouble;
 mod turn;
 
+pub use notices::test_destination;
 pub use service::{Routes, RoutesConfig};

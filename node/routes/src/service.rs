@@ -229,7 +229,7 @@ impl Office {
             begin: defined.from,
             to: defined.to.clone(),
             way: match &plan.destination {
-                Ok(destination) => Way::to(destination.clone(), naming),
+                Ok(destination) => Way::to(destination.clone(), naming).with_body(defined.body.as_deref()),
                 Err(why) => Way::Nowhere(why.clone()),
             },
             turns: Turns::new(self.room.clone(), tenant),

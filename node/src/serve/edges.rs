@@ -144,6 +144,7 @@ pub fn http_config(config: &NodeConfig) -> Result<HttpConfig, ServeError> {
         deadline: limits.http_request_deadline,
         hub: hub(config),
         destinations: Arc::new(config.destinations.clone()),
+        destination_test: Some(node_routes::test_destination),
         seal: Arc::new(Seal::derived_from(&config.cluster.secret)),
         ..HttpConfig::new(config.listen.http, token.transpose()?)
     })

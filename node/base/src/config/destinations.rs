@@ -6,6 +6,7 @@ use std::sync::Arc;
 use actors::wire::text::{self, quoted};
 use cluster::catalog::tenants::is_name;
 use cluster::config::Secret;
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use rustls::pki_types::CertificateDer;
 
 use super::hints::nearest;
@@ -13,13 +14,13 @@ use super::reader::{Reader, Row};
 use super::security::{read_small, SECRET_BYTES_MAX};
 use super::settings::Setting;
 use super::{schema, NodeConfig};
-use crate::destinations::{signing_key, Destination, Destinations, Mail, Place, SaslMechanism};
+use crate::destinations::{signing_key, Destination, Destinations, Mail, Place, SaslMechanism, WebhookFormat};
 use crate::identity::Mode;
 use crate::tls;
 
 pub const SECTION: &str = "destinations";
 const DESTINATIONS_MAX: usize = 100;
-const FIELDS: [&str; 9] = [
+const FIELDS: [&str; 12] = [
     "url",
     "user",
     "sasl_mechanism",
@@ -29,6 +30,21 @@ const FIELDS: [&str; 9] = [
     "plaintext",
     "from",
     "to",
+    "format",
+    "headers",
+    "header_files",
+];
+/// Of one destination.
+const HEADERS_MAX: usize = 16;
+/// Set by the HTTP client or by the signature.
+const RESERVED_HEADERS: [&str; 7] = [
+    "host",
+    "connection",
+    "content-length",
+    "transfer-encoding",
+    "webhook-id",
+    "webhook-timestamp",
+    "webhook-signature",
 ];
 /// Of one destination.
 const ADDRESSES_MAX: usize = 50;
@@ -107,7 +123,7 @@ impl One<'_, '_> {
         let user = self.text("user");
         let secret = self
             .text("secret_file")
-            .and_then(|file| self.secret(&schema::resolve(directory, &file), mode));
+            .and_then(|file| self.secret("secret_file", &schema::resolve(directory, &file), mode));
         let roots = self
             .text("ca_file")
             .and_then(|file| self.roots(&schema::resolve(directory, &file)));
@@ -129,7 +145,10 @@ impl One<'_, '_> {
             self.refuse("url", reason);
         }
         match (&place, &user, &secret) {
-            (Place::Webhook(_), Some(_), _) => self.refuse("user", "belongs to Kafka and MQTT; a webhook knows none"),
+            (Place::Webhook(_), Some(_), _) => self.refuse(
+                "user",
+                "belongs to Kafka and MQTT; a webhook knows none, but header_files can set Authorization",
+            ),
             (Place::Kafka { .. }, None, Some(_)) => self.refuse("user", "is missing: whose password is it?"),
             (Place::Kafka { .. }, Some(_), None) if !self.row.values.contains_key("secret_file") => {
                 self.refuse("secret_file", "is missing: Kafka's users have a password");
@@ -141,7 +160,14 @@ impl One<'_, '_> {
         }
         let mail = self.mail(&place);
         let sasl_mechanism = self.sasl_mechanism(&place, user.is_some());
+        for field in ["format", "headers", "header_files"] {
+            if self.row.values.contains_key(field) && !matches!(place, Place::Webhook(_)) {
+                self.refuse(field, "applies only to a webhook");
+            }
+        }
         Some(Destination {
+            format: self.format(),
+            headers: self.headers(directory, mode),
             sasl_mechanism,
             plaintext,
             mail,
@@ -151,6 +177,47 @@ impl One<'_, '_> {
             roots,
             tenants,
         })
+    }
+
+    fn format(&mut self) -> Option<WebhookFormat> {
+        let name = self.text("format")?;
+        let mut all = WebhookFormat::ALL.into_iter();
+        let format = all.find(|format| format.name().eq_ignore_ascii_case(&name));
+        if format.is_none() {
+            self.refuse("format", "must be slack, teams, pagerduty or alertmanager");
+        }
+        if format == Some(WebhookFormat::PagerDuty) && !self.row.values.contains_key("secret_file") {
+            self.refuse("secret_file", "is missing: it holds PagerDuty's integration key");
+        }
+        format
+    }
+
+    /// Errors never quote a value.
+    fn headers(&mut self, directory: &Path, mode: Mode) -> HeaderMap {
+        let (row, mut headers) = (self.row, HeaderMap::new());
+        for field in ["headers", "header_files"] {
+            let Some((value, _)) = row.values.get(field) else {
+                continue;
+            };
+            let Some(table) = value.as_inline_table() else {
+                self.refuse(field, "must be an inline table: { Name = \"…\" }");
+                continue;
+            };
+            for (name, value) in table.iter() {
+                let Some(text) = value.as_str().map(str::trim) else {
+                    self.refuse(field, "each value must be text in quotes");
+                    continue;
+                };
+                let value = match field {
+                    "headers" => Some(Secret(text.as_bytes().to_vec())),
+                    _ => self.secret(field, &schema::resolve(directory, text), mode),
+                };
+                if let Some(Err(reason)) = value.map(|value| add_header(&mut headers, name, &value.0)) {
+                    self.refuse(field, reason);
+                }
+            }
+        }
+        headers
     }
 
     fn sasl_mechanism(&mut self, place: &Place, has_user: bool) -> Option<SaslMechanism> {
@@ -239,7 +306,7 @@ impl One<'_, '_> {
         })
     }
 
-    fn secret(&mut self, file: &Path, mode: Mode) -> Option<Secret> {
+    fn secret(&mut self, field: &str, file: &Path, mode: Mode) -> Option<Secret> {
         let bytes = read_small(file).map_err(|error| format!("cannot read {}: {error}", file.display()));
         let private = match mode {
             Mode::Production => tls::is_private(file, 0o037),
@@ -257,7 +324,7 @@ impl One<'_, '_> {
                 )),
             }
         });
-        token.map_err(|reason| self.refuse("secret_file", reason)).ok()
+        token.map_err(|reason| self.refuse(field, reason)).ok()
     }
 
     fn roots(&mut self, file: &Path) -> Option<Vec<CertificateDer<'static>>> {
@@ -267,4 +334,27 @@ impl One<'_, '_> {
         });
         roots.map_err(|reason| self.refuse("ca_file", reason)).ok()
     }
+}
+
+fn add_header(headers: &mut HeaderMap, name: &str, value: &[u8]) -> Result<(), String> {
+    let parsed = HeaderName::from_bytes(name.as_bytes());
+    let name = parsed.map_err(|_| "a header name is invalid; use letters, digits and -".to_owned())?;
+    if RESERVED_HEADERS.contains(&name.as_str()) {
+        return Err(format!("{name} is set by Holdfast"));
+    }
+    if headers.contains_key(&name) {
+        return Err(format!("{name} is set twice"));
+    }
+    if headers.len() >= HEADERS_MAX {
+        return Err(format!("at most {HEADERS_MAX} headers are allowed"));
+    }
+    let value = HeaderValue::from_bytes(value).ok();
+    let Some(mut value) = value.filter(|value| value.to_str().is_ok() && value.len() <= SECRET_BYTES_MAX) else {
+        return Err(format!(
+            "the value of {name} must be one line of at most {SECRET_BYTES_MAX} ASCII characters"
+        ));
+    };
+    value.set_sensitive(true);
+    headers.insert(name, value);
+    Ok(())
 }

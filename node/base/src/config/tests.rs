@@ -978,6 +978,37 @@ fn destinations_are_named_by_people_and_checked() {
     let shown = format!("{config:?}");
     assert!(shown.contains("https://hooks.example.com/…") && !shown.contains("hidden") && !shown.contains("MfKQ"));
 
+    let headers = "headers = { X-Key = \"Bearer hunter2\" }\nheader_files = { Authorization = \"secret\" }";
+    let with_headers = read(&format!("{hook}\nformat = \"Slack\"\n{headers}"), "development").expect("accepted");
+    let destination = &with_headers.destinations["pager"];
+    assert_eq!(destination.headers["x-key"], "Bearer hunter2");
+    assert_eq!(
+        destination.headers["authorization"],
+        "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+    );
+    let shown = format!("{with_headers:?}");
+    assert!(shown.contains("Slack") && !shown.contains("hunter2") && !shown.contains("MfKQ"));
+    assert_eq!(
+        destination.redact("cannot POST /T0/hidden with hunter2"),
+        "cannot POST [redacted] with [redacted]"
+    );
+    for (more, expected) in [
+        ("format = \"irc\"", "must be slack, teams"),
+        ("format = \"pagerduty\"", "integration key"),
+        ("headers = \"hunter2\"", "must be an inline table"),
+        ("headers = { Host = \"hunter2\" }", "host is set by Holdfast"),
+        ("headers = { \"A: hunter2\" = \"b\" }", "name is invalid"),
+        ("headers = { A = \"hunter2\\r\\nB: c\" }", "must be one line"),
+        ("headers = { A = \"hunter2\", a = \"c\" }", "set twice"),
+        ("header_files = { A = \"missing\" }", "header_files: cannot read"),
+    ] {
+        let reason = read(&format!("url = \"https://a/b\"\n{more}"), "development").expect_err(more);
+        assert!(
+            reason.contains(expected) && !reason.contains("hunter2"),
+            "{more}: {reason}"
+        );
+    }
+
     // Each change is named, also where what is shown stays the same.
     let changes = |before: &NodeConfig, after: &NodeConfig| {
         let changes = settings::changes(before, after).into_iter();

@@ -188,6 +188,8 @@ metrics_table! {
         "Notices of alarms: sent, dead (nobody took them, or nobody ever will) or failed (the destination was away).";
     RULE_UNEVALUATED Counter "holdfast_rule_unevaluated_total" ["tenant", "rule", "reason"] "readings"
         "Readings that a rule could not evaluate on this node: late, unreadable_time, wrong_type, missing_value, missing_table, missing_row, arithmetic or too_many_rules.";
+    DESTINATION_FAILING Gauge "holdfast_destination_failing" ["tenant", "destination", "code"] "1"
+        "1 while notifications to a destination fail, on the catalog's leader. The code is the receiver's HTTP or SMTP status, or none.";
     REPLICAS_REBUILDING Gauge "holdfast_replicas_rebuilding" [] "replicas"
         "Replicas of this node that lost their state and are being given it by others.";
     REPLICAS_REBUILT Counter "holdfast_replicas_rebuilt_total" [] "replicas"

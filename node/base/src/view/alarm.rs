@@ -41,7 +41,7 @@ pub struct AlarmNotice {
     /// The same however often it comes.
     pub notice: String,
     pub device: String,
-    /// `raised`, `cleared` or `woke`.
+    /// `raised`, `cleared`, `woke` or `reminded`.
     pub change: &'static str,
     /// Earlier notices of the same alarm in whose place it stands, because too many waited.
     #[serde(skip_serializing_if = "is_none")]
@@ -71,7 +71,8 @@ impl AlarmNotice {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AlarmStep {
     pub at: String,
-    /// `began`, `passed`, `raised`, `latched`, `returned`, `acknowledged`, `snoozed`, `woke`, `edited`, `cleared` or `refused`.
+    /// `began`, `passed`, `raised`, `latched`, `returned`, `acknowledged`, `snoozed`, `woke`, `edited`, `cleared`,
+    /// `refused` or `reminded`.
     pub change: &'static str,
     /// Who did it; empty: the rule.
     pub by: String,

@@ -16,11 +16,16 @@ const SHARDS_LISTED: usize = 17;
 
 pub async fn status(args: &StatusArgs, output: Output) -> Result<(), Failure> {
     let survey = Survey::take(&args.target).await?;
-    let (backup, restore) = tokio::join!(backup::look(&args.target), super::restore::warnings(&args.target));
+    let (backup, restore, destinations) = tokio::join!(
+        backup::look(&args.target),
+        super::restore::warnings(&args.target),
+        crate::destination::warnings(&args.target)
+    );
     let shards = survey.shard_rows();
     let nodes = survey.node_rows(&shards);
     let mut worries = survey.worries(&nodes, &shards);
     worries.extend(restore);
+    worries.extend(destinations);
     worries.extend(backup.iter().flat_map(BackupSeen::worries));
     match output {
         Output::Json => print_json(&survey, (&nodes, &shards), &worries, backup.as_ref()),

@@ -205,7 +205,9 @@ pub fn route() -> Value {
     json!({
         "type": "object",
         "additionalProperties": false,
-        "properties": { "name": text, "feed": text, "where": text, "to": text, "from": { "enum": ["end", "oldest"] } },
+        "properties": {
+            "name": text, "feed": text, "where": text, "to": text, "body": text, "from": { "enum": ["end", "oldest"] },
+        },
         "required": ["feed", "to"],
     })
 }
@@ -222,7 +224,7 @@ pub fn rule() -> Value {
         "method": table(json!({ "name": text, "payload": {}, "timeout": text })),
         "job": job(),
         "disable": { "type": "boolean" },
-        "wait": text, "subject": text, "text": text,
+        "wait": text, "subject": text, "text": text, "body": text,
         "quiet": table(json!({ "cron": text, "for": text, "zone": text })),
     }));
     let actions = json!({ "type": "array", "items": action });
@@ -236,6 +238,7 @@ pub fn rule() -> Value {
         "let": object, "raise": text, "clear": text, "silent": text, "hold": text,
         "severity": { "enum": ["info", "warning", "critical"] },
         "latch": { "type": "boolean" },
+        "remind": text,
         "mode": { "enum": ["live", "shadow", "off"] },
         "time": text,
         "late": text, "early": text, "then": actions, "after": actions,

@@ -147,6 +147,7 @@ impl Carrier {
 
     /// Sends the next batch. Says how long to wait with the one after it.
     async fn step(&mut self, turn: Turn) -> Duration {
+        self.bounds.count = self.bounds.count.min(self.route.way.records_max());
         let bytes_max = self.bounds.count.saturating_mul(READ_BYTES_PER_RECORD);
         let read = self.read(
             self.route.next(self.shard),

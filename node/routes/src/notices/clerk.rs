@@ -6,21 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::id::{NodeId, ShardId, TenantId};
-use actors::rules::{Book, Notice, Settled};
+use actors::rules::{Book, Notice, Rule, Settled, Way};
 use actors::time::{Steps, Timestamp};
 use cluster::api::{DeviceNotices, NoticePlace, NoticeQuery};
 use cluster::grid;
 use cluster::requests::alarms::ListNotices;
 use node_base::backend::Backend;
 use node_base::clock::{now, steps};
-use node_base::destinations::{Destination, Destinations};
+use node_base::destinations::{Destination, Destinations, WebhookFormat};
 use tokio::sync::watch;
 use tokio::time::{sleep_until, Instant};
 use tokio_util::sync::CancellationToken;
 
+use super::alertmanager::RefreshRequest;
 use super::calls::Calls;
+use super::history::{ResolvedAction, RuleHistory};
 use super::jobs::{JobMaker, Links};
-use super::post::{settle, Due, Parcel, Post};
+use super::post::{settle, tenant_name, Due, Parcel, Post};
 
 /// Between looks while somebody may be told something …
 const LOOK: Duration = Duration::from_millis(500);
@@ -33,7 +35,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const PATIENCE_MS: u64 = 3 * 86_400_000;
 /// The same for a method of a device that is not connected.
 const CALL_PATIENCE_MS: u64 = 10 * 60_000;
-/// Notices that go to a broker together.
+/// Notifications in one request to a broker or an Alertmanager.
 const TOGETHER_MAX: usize = 500;
 
 pub struct Desk {
@@ -49,13 +51,14 @@ struct Memory {
     places: Places,
     calls: Rc<Calls>,
     jobs: JobMaker,
+    rules: RuleHistory,
 }
 
 type Address = (TenantId, String);
 /// Where the list of a node goes on that is longer than one look takes.
 type Places = BTreeMap<NodeId, NoticePlace>;
 /// Rule, action and change of notices that may go out as one.
-type Together = (String, u8, &'static str);
+type Together = (String, Option<usize>, &'static str);
 
 /// Works until `stop`.
 pub async fn run(desk: Desk, stop: CancellationToken) {
@@ -67,6 +70,8 @@ pub async fn run(desk: Desk, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = sleep_until(next) => {}
         }
+        // On every node, because any may become the sender.
+        memory.rules.update(desk.backend.rules());
         // Also without a rule some may be owed something, of one that was there before.
         let is_seldom = memory.posts.is_empty() && !desk.somebody_is_told();
         if is_seldom && looked_at.is_some_and(|at: Instant| at.elapsed() < LOOK_SELDOM) {
@@ -111,15 +116,35 @@ impl Desk {
             let address = (due.device.tenant, due.owed.to.to_string());
             by_address.entry(address).or_default().push(due);
         }
-        posts.retain(|address, post| by_address.contains_key(address) || !post.takes_some());
+        let book = backend.rules();
+        memory.rules.update(book.clone());
+        let mut alertmanagers = self.alertmanagers(&book);
+        for address in alertmanagers.keys() {
+            by_address.entry(address.clone()).or_default();
+        }
+        posts.retain(|address, post| post.is_failing() || by_address.contains_key(address) || !post.takes_some());
         for (address, dues) in by_address {
             let post = posts.entry(address.clone()).or_default().clone();
+            let destination = self.destination(&address);
+            if let Ok(destination) = &destination {
+                post.retry_if_changed(destination);
+            }
             if !post.takes_some() {
                 continue;
             }
             let dues = self.bury(dues).await;
-            let parcels = parcels(dues, &backend.rules(), now());
-            if parcels.is_empty() {
+            let rules = alertmanagers.remove(&address).filter(|_| post.needs_refresh());
+            let refresh = rules.map(|rules| RefreshRequest {
+                tenant: address.0,
+                rules,
+                pending: dues
+                    .iter()
+                    .map(|due| (due.device.device.clone(), due.owed.rule.clone()))
+                    .collect(),
+            });
+            let format = destination.as_ref().ok().and_then(|destination| destination.format);
+            let parcels = parcels(dues, &memory.rules, format, now());
+            if parcels.is_empty() && refresh.is_none() {
                 continue;
             }
             let backend = backend.clone();
@@ -131,11 +156,31 @@ impl Desk {
                 }
                 continue;
             }
-            let destination = self.destination(&address);
-            tokio::task::spawn_local(post.send(backend, destination, (address.1, parcels)));
+            tokio::task::spawn_local(post.send(backend, (address, destination), parcels, refresh));
         }
         let for_jobs = self.bury(for_jobs).await;
         memory.jobs.make(self, &jobs, for_jobs).await;
+    }
+
+    /// The Alertmanagers in use, each with the rules that send to it in its format.
+    fn alertmanagers(&self, book: &Book) -> BTreeMap<Address, Vec<Arc<Rule>>> {
+        let destinations = self.destinations.borrow().clone();
+        let mut found: BTreeMap<Address, Vec<Arc<Rule>>> = BTreeMap::new();
+        for (name, destination) in destinations.iter() {
+            if destination.format != Some(WebhookFormat::Alertmanager) {
+                continue;
+            }
+            let way = Way::Webhook(name.clone());
+            for (tenant, rules) in book.enabled_tenants() {
+                for rule in &rules.all {
+                    let mut then = rule.notices().filter(|(index, _)| *index < rule.then.len());
+                    if then.any(|(_, notice)| notice.way == way && notice.body.is_none()) {
+                        found.entry((tenant, way.to())).or_default().push(rule.clone());
+                    }
+                }
+            }
+        }
+        found
     }
 
     /// What devices owe, as their leaders know it. Those without a leader come later, and so do those for whom there is
@@ -187,7 +232,7 @@ impl Desk {
         let is_old = |due: &Due| has_timed_out(due, pause_end, now, &steps);
         let (old, fresh): (Vec<Due>, Vec<Due>) = dues.into_iter().partition(is_old);
         if !old.is_empty() {
-            let why = "nobody took it for too long".to_owned();
+            let why = "delivery failed until the retry period ended".to_owned();
             settle(&*self.backend, &old, &|numbers| Settled::Died(numbers, why.clone())).await;
         }
         fresh
@@ -195,10 +240,9 @@ impl Desk {
 
     fn destination(&self, (tenant, to): &Address) -> Result<Arc<Destination>, String> {
         let (kind, name) = to.split_once('/').unwrap_or((to, ""));
-        let tenants = self.backend.tenants().borrow().clone();
-        let tenant = tenants.get(*tenant).map_or("?", |tenant| &tenant.name);
+        let tenant = tenant_name(&*self.backend, *tenant);
         let all = self.destinations.borrow().clone();
-        let found = all.get(name).filter(|it| it.is_for(tenant) && it.place.kind() == kind);
+        let found = all.get(name).filter(|it| it.is_for(&tenant) && it.place.kind() == kind);
         found.cloned().ok_or_else(|| {
             let node = self.backend.node();
             format!("the configuration of node {node} names no destination {name} of this kind for this tenant")
@@ -206,43 +250,53 @@ impl Desk {
     }
 }
 
-/// What may go out now to one destination. Of one alarm nothing overtakes what came before it.
-fn parcels(mut dues: Vec<Due>, book: &Book, now: Timestamp) -> Vec<Parcel> {
+/// Selects and groups what is sent to one destination now. The notifications of one alarm stay in order.
+fn parcels(mut dues: Vec<Due>, rules: &RuleHistory, format: Option<WebhookFormat>, now: Timestamp) -> Vec<Parcel> {
     dues.sort_by_key(|due| due.owed.number);
     let mut seen = BTreeSet::new();
-    let mut together: BTreeMap<Together, (Notice, Vec<Due>)> = BTreeMap::new();
+    let mut together: BTreeMap<Together, (Option<ResolvedAction<'_>>, Vec<Due>)> = BTreeMap::new();
     let (mut parcels, mut records) = (Vec::new(), Vec::new());
     for due in dues {
+        let action = rules.resolve(due.device.tenant, &due.owed);
+        let (index, notice) = action.map(|action| (action.index, action.notice)).unzip();
         // The next one of the same alarm has its turn at the next look.
-        if !seen.insert((due.device.clone(), due.owed.rule.clone(), due.owed.action)) {
+        if !seen.insert((due.device.clone(), due.owed.rule.clone(), index)) {
             continue;
         }
-        let rule = book.of(due.device.tenant).and_then(|rules| rules.get(&due.owed.rule));
-        let rule = rule.filter(|rule| rule.revision == due.owed.revision);
-        let notice = rule.and_then(|rule| rule.notices().find(|(place, _)| *place == usize::from(due.owed.action)));
-        let notice = notice.map(|(_, notice)| notice.clone());
-        if notice.as_ref().is_some_and(|notice| is_quiet(notice, now)) {
+        if notice.is_some_and(|notice| is_quiet(notice, now)) {
             continue;
         }
-        let is_record = due.owed.to.starts_with("mqtt/") || due.owed.to.starts_with("kafka/");
-        match notice {
-            // Each is told by itself, whatever else is on its way.
-            notice if is_record => {
-                let wait_ms = notice.map_or(0, |notice| notice.wait_ms);
-                records.extend((due.owed.at.plus_millis(wait_ms) <= now).then_some(due));
+        let (to, wait_ms) = (&due.owed.to, notice.map_or(0, |notice| notice.wait_ms));
+        let is_record = to.starts_with("mqtt/") || to.starts_with("kafka/");
+        let is_grouped = match format.filter(|_| notice.is_none_or(|notice| notice.body.is_none())) {
+            // An event is about one alarm.
+            Some(WebhookFormat::PagerDuty) => false,
+            // A burst of alarms would exceed the rate limit of a chat.
+            Some(_) => true,
+            None => !is_record && (wait_ms > 0 || (notice.is_none() && to.starts_with("email/"))),
+        };
+        if is_grouped {
+            let key = (due.owed.rule.to_string(), index, due.owed.change.name());
+            together.entry(key).or_insert_with(|| (action, Vec::new())).1.push(due);
+        } else if wait_ms == 0 || due.owed.at.plus_millis(wait_ms) <= now {
+            match is_record {
+                true => records.push(due),
+                false => parcels.push(Parcel::of(action, vec![due])),
             }
-            Some(notice) if notice.wait_ms > 0 => {
-                let key = (due.owed.rule.to_string(), due.owed.action, due.owed.change.name());
-                together.entry(key).or_insert_with(|| (notice, Vec::new())).1.push(due);
-            }
-            notice => parcels.push(Parcel::of(notice.as_ref(), vec![due])),
         }
     }
-    for (notice, mut dues) in together.into_values() {
+    for (action, mut dues) in together.into_values() {
         dues.sort_by(|one, other| one.device.cmp(&other.device));
         let oldest = dues.iter().map(|due| due.owed.at).min().unwrap_or(now);
-        if oldest.plus_millis(notice.wait_ms) <= now {
-            parcels.push(Parcel::of(Some(&notice), dues));
+        let wait_ms = action.map_or(0, |action| action.notice.wait_ms);
+        if wait_ms > 0 && now < oldest.plus_millis(wait_ms) {
+            continue;
+        }
+        match format {
+            Some(WebhookFormat::Alertmanager) => {
+                parcels.extend(dues.chunks(TOGETHER_MAX).map(|part| Parcel::of(action, part.to_vec())));
+            }
+            _ => parcels.push(Parcel::of(action, dues)),
         }
     }
     records.sort_by(|one: &Due, other| one.device.cmp(&other.device));
@@ -266,23 +320,13 @@ fn is_quiet(notice: &Notice, now: Timestamp) -> bool {
     notice.quiet.as_ref().is_some_and(|quiet| quiet.is_open(now))
 }
 
-impl Parcel {
-    fn of(notice: Option<&Notice>, dues: Vec<Due>) -> Self {
-        Self {
-            dues,
-            subject: notice.and_then(|notice| notice.subject.clone()),
-            text: notice.and_then(|notice| notice.text.clone()),
-            wanted: notice.map(|notice| notice.way.clone()),
-        }
-    }
-}
-
 #[cfg(test)]
 pub mod tests {
     use actors::id::{DeviceId, DeviceKey};
-    use actors::rules::{Alarm, Change, Owed, Rule, Severity};
+    use actors::rules::{Alarm, Change, Owed, Severity};
 
     use super::*;
+    use crate::notices::history::tests::history;
 
     pub fn due(rule: &str, number: u64) -> Due {
         let alarm = Alarm {
@@ -331,6 +375,42 @@ pub mod tests {
         ));
     }
 
+    /// The sizes of the parcels for three alarms of revision 1, a minute after they were raised.
+    fn sizes(to: &str, format: Option<WebhookFormat>, revisions: &[&str]) -> Vec<usize> {
+        let dues = ["a", "b", "c"].map(|id| {
+            let mut due = due("hot", 1);
+            (due.device.device, due.owed.to) = (DeviceId::parse(id).expect("an id"), to.into());
+            due
+        });
+        let parcels = parcels(dues.into(), &history(revisions), format, Timestamp(60_000));
+        parcels.iter().map(|parcel| parcel.dues.len()).collect()
+    }
+
+    #[test]
+    fn waiting_notifications_follow_edits() {
+        let quiet = r#"[{"email":"ops","quiet":{"cron":"* * * * *","for":"8h"}}]"#;
+        let (plain, slow) = (r#"[{"email":"ops"}]"#, r#"[{"email":"ops","wait":"1h"}]"#);
+        for (revisions, expected) in [
+            (vec![quiet, quiet], vec![]),
+            (vec![quiet, plain], vec![3]),
+            (vec![plain, quiet], vec![]),
+            (vec![plain, slow], vec![]),
+            (vec![quiet, ""], vec![]),
+            // The rule was deleted before this node started.
+            (vec![], vec![3]),
+        ] {
+            assert_eq!(sizes("email/ops", None, &revisions), expected, "{revisions:?}");
+        }
+    }
+
+    #[test]
+    fn the_format_decides_the_grouping() {
+        let (prompt, slow) = (r#"[{"webhook":"x"}]"#, r#"[{"webhook":"x","wait":"5s"}]"#);
+        assert_eq!(sizes("webhook/x", None, &[prompt]), [1, 1, 1]);
+        assert_eq!(sizes("webhook/x", Some(WebhookFormat::Slack), &[prompt]), [3]);
+        assert_eq!(sizes("webhook/x", Some(WebhookFormat::PagerDuty), &[slow]), [1, 1, 1]);
+    }
+
     /// One rule gathers for an hour, and another one of the same destination does not.
     #[test]
     fn nobody_waits_for_what_another_rule_gathers() {
@@ -340,8 +420,10 @@ pub mod tests {
         ];
         let all = all.map(|(name, text)| Rule::read(name, 1, text).expect("a rule").expect("it is on"));
         let book = Book::new(1, all.map(|rule| (TenantId::DEFAULT, Arc::new(rule))));
+        let mut rules = RuleHistory::default();
+        rules.update(Arc::new(book));
         let sent = |now| {
-            let parcels = parcels(vec![due("patient", 1), due("prompt", 2)], &book, Timestamp(now));
+            let parcels = parcels(vec![due("patient", 1), due("prompt", 2)], &rules, None, Timestamp(now));
             let dues = parcels.iter().flat_map(|parcel| &parcel.dues);
             dues.map(|due| due.owed.rule.to_string()).collect::<Vec<_>>()
         };

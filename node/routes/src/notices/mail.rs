@@ -1,40 +1,71 @@
 //! Sends mail over SMTP.
 
-use node_base::destinations::{is_here, Destination, Place};
-use node_base::https;
-use node_base::letter::Letter;
-use rustls::RootCertStore;
-use tokio::time::timeout;
-use tracing::warn;
+use std::sync::Arc;
+use std::time::Duration;
 
 use lettre::address::Envelope;
-use lettre::message::header::ContentType;
+use lettre::message::header::{ContentType, MIME_VERSION_1_0};
 use lettre::message::Mailbox;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
-use lettre::{AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
+use lettre::{Address, AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
+use node_base::destinations::{is_here, Destination, Place};
+use node_base::https;
+use node_base::letter::Letter;
+use node_base::route::shortened;
+use rustls::RootCertStore;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 use crate::outlet::{away, Failure, ANSWER_DEADLINE};
 
+/// Before each retry for a recipient that the server deferred while it accepted others.
+const RETRY_DELAYS_SECS: [u64; 4] = [5, 60, 300, 900];
+/// Limits those retries on this node.
+static RETRY_SLOTS: Semaphore = Semaphore::const_new(128);
+
+#[derive(Clone)]
 pub struct Mailer {
+    destination: Arc<Destination>,
     transport: AsyncSmtpTransport<Tokio1Executor>,
     from: Mailbox,
     to: Vec<Mailbox>,
 }
 
+/// The recipients that did not get a mail which others got.
+#[derive(Default)]
+pub struct PartialDelivery {
+    pub recipients: Vec<(Address, Failure)>,
+    message: Arc<[u8]>,
+}
+
+/// `None` if there are none.
+pub fn describe(recipients: &[(Address, Failure)]) -> Option<String> {
+    let (address, failure) = recipients.first()?;
+    let others = match recipients.len() - 1 {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    let reason = failure.clone().into_reason();
+    Some(format!("delivered, except to {address}{others}: {reason}"))
+}
+
 impl Mailer {
     /// # Errors
     /// Why no mail can be sent.
-    pub fn new(destination: &Destination) -> Result<Self, String> {
+    pub fn new(destination: Arc<Destination>) -> Result<Self, String> {
         let (Place::Mail { server, tls }, Some(mail)) = (&destination.place, &destination.mail) else {
             return Err("it is no mail server".to_owned());
         };
         let address = |text: &String| text.parse().map_err(|error| format!("{text:?} is no address: {error}"));
         let host = server.host();
-        let tls = match (*tls, is_here(&host) || destination.plaintext) {
-            (true, _) => Tls::Wrapper(believing(&host, destination)?),
+        // A local server needs no TLS, unless `ca_file` says how to verify it.
+        let is_plain = destination.plaintext || (is_here(&host) && destination.roots.is_none());
+        let tls = match (*tls, is_plain) {
+            (true, _) => Tls::Wrapper(believing(&host, &destination)?),
             (false, true) => Tls::None,
-            (false, false) => Tls::Required(believing(&host, destination)?),
+            (false, false) => Tls::Required(believing(&host, &destination)?),
         };
         let builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&*host)
             .port(server.port())
@@ -48,6 +79,7 @@ impl Mailer {
             _ => builder,
         };
         Ok(Self {
+            destination: destination.clone(),
             transport: builder.build(),
             from: address(&mail.from)?,
             to: mail.to.iter().map(address).collect::<Result<_, _>>()?,
@@ -57,12 +89,13 @@ impl Mailer {
     /// `id`: the same for the same notices, so that mail programs can tell.
     ///
     /// # Errors
-    /// The server has not taken it.
-    pub async fn send(&self, id: &str, letter: Letter) -> Result<(), Failure> {
+    /// No recipient got the mail.
+    pub async fn send(&self, id: &str, letter: Letter) -> Result<PartialDelivery, Failure> {
         let mut message = Message::builder()
             .from(self.from.clone())
             .subject(letter.subject)
             .message_id(Some(format!("<{id}@holdfast>")))
+            .header(MIME_VERSION_1_0)
             .header(ContentType::TEXT_PLAIN);
         for to in &self.to {
             message = message.to(to.clone());
@@ -71,48 +104,97 @@ impl Mailer {
         let message = message.map_err(|error| Failure::Refused(error.to_string()))?;
         let bytes = message.formatted();
         match self.submit(message.envelope(), &bytes).await {
-            Err(Failure::Refused(_)) if self.to.len() > 1 => self.submit_separately(&bytes).await,
-            submitted => submitted,
+            Ok(()) => Ok(PartialDelivery::default()),
+            Err(error) if error.may_concern_recipient && self.to.len() > 1 => self.submit_separately(bytes).await,
+            Err(error) => Err(error.failure),
         }
     }
 
     /// One rejected recipient fails the whole transaction. Succeeds if the server accepts any recipient.
-    async fn submit_separately(&self, message: &[u8]) -> Result<(), Failure> {
-        let mut rejected = Vec::new();
+    async fn submit_separately(&self, message: Vec<u8>) -> Result<PartialDelivery, Failure> {
+        let mut recipients = Vec::new();
+        let mut outage: Option<Failure> = None;
         for to in &self.to {
-            let envelope = Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()]);
-            match self
-                .submit(&envelope.map_err(|error| away(error.to_string()))?, message)
-                .await
-            {
-                Err(Failure::Refused(reason)) => rejected.push((to, reason)),
-                submitted => submitted?,
-            }
+            let failure = match outage.clone() {
+                Some(failure) => failure,
+                None => match self.submit_to(&to.email, &message).await {
+                    Ok(()) => continue,
+                    Err(error) => {
+                        outage = (!error.may_concern_recipient).then(|| error.failure.clone());
+                        error.failure
+                    }
+                },
+            };
+            recipients.push((to.email.clone(), failure));
         }
-        if rejected.len() == self.to.len() {
-            return Err(Failure::Refused(rejected.swap_remove(0).1));
+        if recipients.len() == self.to.len() {
+            // The mail itself is rejected only if no failure is temporary.
+            let temporary = recipients.iter().position(|(_, failure)| is_temporary(failure));
+            return Err(recipients.swap_remove(temporary.unwrap_or(0)).1);
         }
-        for (recipient, reason) in rejected {
-            warn!(%recipient, reason, "failed to send a notification to one recipient; the others received it");
-        }
-        Ok(())
+        let message = message.into();
+        Ok(PartialDelivery { recipients, message })
     }
 
-    async fn submit(&self, envelope: &Envelope, message: &[u8]) -> Result<(), Failure> {
+    /// Retries in the background for recipients with a temporary failure, so that they do not delay the others.
+    pub fn retry_deferred(&self, partial: PartialDelivery) {
+        let deferred = partial.recipients.into_iter();
+        for (recipient, _) in deferred.filter(|(_, failure)| is_temporary(failure)) {
+            let Ok(slot) = RETRY_SLOTS.try_acquire() else {
+                warn!(%recipient, "failed to deliver a mail to one recipient; too many retries are pending");
+                continue;
+            };
+            let (mailer, message) = (self.clone(), partial.message.clone());
+            tokio::task::spawn_local(async move {
+                let _slot = slot;
+                for secs in RETRY_DELAYS_SECS {
+                    sleep(Duration::from_secs(secs)).await;
+                    match mailer.submit_to(&recipient, &message).await {
+                        Ok(()) => return,
+                        Err(error) if is_temporary(&error.failure) => {}
+                        Err(_) => break,
+                    }
+                }
+                warn!(%recipient, "failed to deliver a mail to one recipient; it is not retried again");
+            });
+        }
+    }
+
+    async fn submit_to(&self, recipient: &Address, message: &[u8]) -> Result<(), SubmitError> {
+        let envelope = Envelope::new(Some(self.from.email.clone()), vec![recipient.clone()]);
+        self.submit(&envelope.expect("it has a recipient"), message).await
+    }
+
+    async fn submit(&self, envelope: &Envelope, message: &[u8]) -> Result<(), SubmitError> {
         // The transport's own timeout covers only the connection.
-        let submitted = timeout(ANSWER_DEADLINE, self.transport.send_raw(envelope, message)).await;
-        let submitted = submitted.map_err(|_| away("the mail server does not answer in time"))?;
-        submitted.map(drop).map_err(|error| {
-            let told = std::error::Error::source(&error).map(|source| format!(": {source}"));
-            let why = format!("the mail server does not take it: {error}{}", told.unwrap_or_default());
-            let code = error.status().map(|code| code.to_string());
-            // 53x is about who we are, which somebody will put right.
-            match code.filter(|code| code.starts_with('5') && !code.starts_with("53")) {
-                Some(_) => Failure::Refused(why),
-                None => away(why),
+        let (code, reason) = match timeout(ANSWER_DEADLINE, self.transport.send_raw(envelope, message)).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => {
+                let reason = shortened(self.destination.redact(&format!("SMTP failed: {error}")));
+                (error.status().map(|code| code.to_string()).unwrap_or_default(), reason)
             }
+            Err(_) => (String::new(), "the mail server does not answer in time".to_owned()),
+        };
+        // 53x and 454 concern authentication or TLS, and so every mail.
+        let is_permanent = code.starts_with('5') && !code.starts_with("53");
+        Err(SubmitError {
+            may_concern_recipient: is_permanent || matches!(code.as_str(), "450" | "451" | "452"),
+            failure: if is_permanent {
+                Failure::Refused(reason)
+            } else {
+                away(reason)
+            },
         })
     }
+}
+
+struct SubmitError {
+    failure: Failure,
+    may_concern_recipient: bool,
+}
+
+fn is_temporary(failure: &Failure) -> bool {
+    !matches!(failure, Failure::Refused(_))
 }
 
 fn believing(host: &str, destination: &Destination) -> Result<TlsParameters, String> {

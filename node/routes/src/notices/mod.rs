@@ -1,15 +1,21 @@
-//! Tells people and programs of alarms, as rules want it: each notice at least once and under one id, those of an alarm in
-//! order, for three days.
+//! Delivers the notifications of alarms: each at least once and under one id, those of one alarm in order, with retries
+//! for three days.
 //!
-//! What is owed lies with its device, and leaves it only when it has arrived or died. So nothing here matters when a node
-//! ends. One node, which leads the catalog, collects from all: notices that belong together go out together.
+//! A pending notification is stored with its device until it is delivered or dead, so no state here has to survive a
+//! restart. The catalog's leader collects them from all nodes, so that related notifications are sent together.
 
+mod alertmanager;
 mod calls;
 mod clerk;
+mod history;
 mod jobs;
 mod mail;
 mod post;
+mod presets;
+mod probe;
 mod rejections;
+mod sender;
 
 pub use clerk::{run, Desk};
 pub use jobs::Links;
+pub use probe::test_destination;

@@ -1,41 +1,34 @@
-//! One destination, with everything that shall go there now.
+//! The delivery state of one destination for one tenant: backoff, rejections and the last error.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::audit::digest;
-use actors::device::{Answer, Command, Event, Section};
-use actors::feed::{Changed, Record, Topic};
-use actors::id::{DeviceKey, ShardId};
-use actors::rules::{AlarmChanged, Owed, RuleAsk, Settled, Way as Wanted};
-use cluster::requests::delivery_errors::SetDeliveryError;
+use actors::device::Command;
+use actors::id::{DeviceKey, TenantId};
+use actors::rules::{Owed, RuleAsk, Settled, Way as Wanted};
+use cluster::requests::delivery_errors::{SetDeliveryError, RETENTION};
 use futures::{stream, StreamExt as _};
+use metrics::Gauge;
 use node_base::backend::Backend;
-use node_base::destinations::{Destination, Place};
-use node_base::letter::{About, Letter, Scene, TOLD_MAX};
+use node_base::destinations::Destination;
 use node_base::observe::metrics::names;
 use node_base::route::shortened;
-use node_base::stamp;
-use node_base::view::alarm::AlarmNotice;
-use node_kafka::records::Source;
-use node_live::record::told;
-use serde_json::{json, Value};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::mail::Mailer;
+use super::alertmanager::{RefreshCursor, RefreshRequest};
+use super::history::ResolvedAction;
+use super::mail::describe;
 use super::rejections::Rejections;
-use crate::batch::{Batch, Item};
-use crate::outlet::{away, Failure, Naming, Outlet, Way};
+use super::sender::Sender;
+use crate::outlet::{away, Failure};
 use crate::trouble::Trouble;
 
-/// Notices on their way to one destination at the same time.
-const AT_ONCE: usize = 16;
-/// Alarms that one request tells one by one.
-const ALARMS_MAX: usize = 1_000;
+/// Concurrent requests to one destination.
+pub const AT_ONCE: usize = 16;
 /// For a device to write down what became of a notice.
 pub const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -52,14 +45,37 @@ pub struct Parcel {
     pub dues: Vec<Due>,
     pub subject: Option<String>,
     pub text: Option<String>,
+    pub body: Option<String>,
+    /// The templates belong to an action in `after`.
+    pub is_after: bool,
     /// What the device is asked to do, for those that go to itself.
     pub wanted: Option<Wanted>,
 }
 
-enum Means {
-    Webhook(Box<crate::outlet::Webhook>),
-    Mail(Box<Mailer>),
-    Broker(RefCell<Option<Outlet>>),
+impl Parcel {
+    pub fn of(action: Option<ResolvedAction<'_>>, dues: Vec<Due>) -> Self {
+        let notice = action.map(|action| action.notice);
+        Self {
+            dues,
+            subject: notice.and_then(|notice| notice.subject.clone()),
+            text: notice.and_then(|notice| notice.text.clone()),
+            body: notice.and_then(|notice| notice.body.clone()),
+            is_after: action.is_some_and(|action| action.is_after),
+            wanted: notice.map(|notice| notice.way.clone()),
+        }
+    }
+}
+
+/// Holds `holdfast_destination_failing` at 1 until it is dropped.
+struct FailureGauge {
+    gauge: Gauge,
+    failed_at: Instant,
+}
+
+impl Drop for FailureGauge {
+    fn drop(&mut self) {
+        self.gauge.set(0.0);
+    }
 }
 
 /// What is known of a destination from one time to the next.
@@ -74,7 +90,9 @@ pub struct Post {
     rejections: RefCell<Rejections>,
     /// Why the current attempt failed.
     error: RefCell<Option<String>>,
-    means: RefCell<Option<(Arc<Destination>, Rc<Means>)>>,
+    failure: RefCell<Option<FailureGauge>>,
+    refresh: RefCell<RefreshCursor>,
+    sender: RefCell<Option<(Arc<Destination>, Rc<Sender>)>>,
 }
 
 impl Post {
@@ -83,84 +101,120 @@ impl Post {
         !self.is_busy.get() && !rests
     }
 
-    /// Sends what there is; of a destination in trouble only one, to see whether it is back.
+    /// Whether the last attempt failed, and that is recent enough to be reported.
+    pub fn is_failing(&self) -> bool {
+        let mut failure = self.failure.borrow_mut();
+        failure.take_if(|failure| failure.failed_at.elapsed() >= RETENTION);
+        failure.is_some()
+    }
+
+    pub fn needs_refresh(&self) -> bool {
+        self.refresh.borrow().is_due()
+    }
+
+    /// Sends the parcels, or only one of them to a destination that is down; then refreshes an Alertmanager.
     pub async fn send(
         self: Rc<Self>,
         backend: Arc<dyn Backend>,
-        destination: Result<Arc<Destination>, String>,
-        (to, parcels): (String, Vec<Parcel>),
+        ((tenant, to), destination): ((TenantId, String), Result<Arc<Destination>, String>),
+        parcels: Vec<Parcel>,
+        refresh: Option<RefreshRequest>,
     ) {
         self.is_busy.set(true);
         let _free = Free(&self.is_busy);
         self.attempts.set(self.attempts.get() + 1);
-        let Some(tenant) = parcels.first().map(|parcel| parcel.dues[0].device.tenant) else {
-            return;
-        };
-        if self.attempt(&backend, destination, &to, parcels).await {
-            let request = SetDeliveryError {
-                tenant,
-                destination: to,
-                reason: self.error.take().map(shortened),
-            };
-            // Only for `holdfast delivery list`; the next attempt sets it again.
-            let _ = backend.ask(backend.node(), request.into(), DEADLINE).await;
+        let mut was_attempted = false;
+        match destination.and_then(|destination| self.sender(&destination)) {
+            Ok(sender) => {
+                if !parcels.is_empty() {
+                    was_attempted = self.attempt(&backend, &sender, &to, parcels).await;
+                }
+                if let Some(request) = refresh.filter(|_| self.error.borrow().is_none()) {
+                    was_attempted |= self.refresh_alerts(&*backend, &sender, &to, &request).await;
+                }
+            }
+            Err(reason) => {
+                self.failed(&to, &away(reason));
+                was_attempted = true;
+            }
+        }
+        if was_attempted {
+            self.report(&*backend, tenant, to).await;
         }
     }
 
-    /// Returns whether anything was due.
-    async fn attempt(
-        &self,
-        backend: &Arc<dyn Backend>,
-        destination: Result<Arc<Destination>, String>,
-        to: &str,
-        parcels: Vec<Parcel>,
-    ) -> bool {
-        let means = destination
-            .map_err(away)
-            .and_then(|destination| self.means(&destination));
-        let means = match means {
-            Ok(means) => means,
-            Err(failure) => {
-                self.failed(to, &failure);
-                return true;
-            }
+    /// Publishes the result of an attempt, for the metric and the API.
+    async fn report(&self, backend: &dyn Backend, tenant: TenantId, to: String) {
+        let reason = self.error.take().map(shortened);
+        // First, because the new gauge may be the same series.
+        drop(self.failure.take());
+        if let Some(reason) = &reason {
+            let labels = [
+                ("tenant", tenant_name(backend, tenant)),
+                ("destination", to.rsplit('/').next().unwrap_or_default().to_owned()),
+                ("code", status_code(reason).to_owned()),
+            ];
+            let (gauge, failed_at) = (metrics::gauge!(names::DESTINATION_FAILING, &labels), Instant::now());
+            gauge.set(1.0);
+            self.failure.replace(Some(FailureGauge { gauge, failed_at }));
+        }
+        let request = SetDeliveryError {
+            tenant,
+            destination: to,
+            reason,
         };
-        let is_broker = matches!(*means, Means::Broker(_));
+        // The next attempt sets it again.
+        let _ = backend.ask(backend.node(), request.into(), DEADLINE).await;
+    }
+
+    /// Returns whether anything was due.
+    async fn attempt(&self, backend: &Arc<dyn Backend>, sender: &Sender, to: &str, parcels: Vec<Parcel>) -> bool {
+        let is_broker = matches!(sender, Sender::Broker(_));
         let mut parcels = self.rejections.borrow_mut().select(parcels, is_broker, Instant::now());
         if self.trouble.get().is_some() && !parcels.is_empty() {
             let at = self.attempts.get() % parcels.len();
             parcels = vec![parcels.swap_remove(at)];
         }
         let is_due = !parcels.is_empty();
-        // A broker has one connection.
-        let at_once = if is_broker { 1 } else { AT_ONCE };
+        let at_once = if sender.is_sequential() { 1 } else { AT_ONCE };
         let sends = parcels
             .into_iter()
-            .map(|parcel| self.deliver(backend, &means, parcel, to));
+            .map(|parcel| self.deliver(backend, sender, parcel, to));
         stream::iter(sends).buffer_unordered(at_once).collect::<Vec<()>>().await;
         is_due
     }
 
-    fn means(&self, destination: &Arc<Destination>) -> Result<Rc<Means>, Failure> {
-        let mut kept = self.means.borrow_mut();
-        if let Some((_, means)) = kept.as_ref().filter(|(known, _)| Arc::ptr_eq(known, destination)) {
-            return Ok(means.clone());
+    /// Returns whether anything was sent. A failure is reported, but does not delay notifications.
+    async fn refresh_alerts(&self, backend: &dyn Backend, sender: &Sender, to: &str, request: &RefreshRequest) -> bool {
+        let mut cursor = self.refresh.borrow().clone();
+        let parcels = cursor.next_page(backend, to, request).await;
+        for parcel in &parcels {
+            if let Err(failure) = sender.send(backend, parcel).await {
+                self.error.replace(Some(failure.into_reason()));
+                cursor.end_pass();
+                break;
+            }
         }
-        let naming = Naming {
-            cluster: String::new(),
-            route: String::new(),
-            revision: 0,
-        };
-        let means = match &destination.place {
-            Place::Mail { .. } => Means::Mail(Box::new(Mailer::new(destination).map_err(away)?)),
-            _ => match Way::to(destination.clone(), naming) {
-                Way::Webhook(webhook) => Means::Webhook(Box::new(webhook)),
-                way => Means::Broker(RefCell::new(Some(way.outlet()))),
-            },
-        };
-        let means = Rc::new(means);
-        *kept = Some((destination.clone(), means.clone()));
-        Ok(means)
+        self.refresh.replace(cursor);
+        !parcels.is_empty()
+    }
+
+    fn sender(&self, destination: &Arc<Destination>) -> Result<Rc<Sender>, String> {
+        let mut kept = self.sender.borrow_mut();
+        if let Some((_, sender)) = kept.as_ref().filter(|(known, _)| Arc::ptr_eq(known, destination)) {
+            return Ok(sender.clone());
+        }
+        let sender = Rc::new(Sender::new(destination)?);
+        *kept = Some((destination.clone(), sender.clone()));
+        Ok(sender)
+    }
+
+    /// Ends the backoff if a reload has changed the destination, so that a fix takes effect at once.
+    pub fn retry_if_changed(&self, destination: &Destination) {
+        let mut kept = self.sender.borrow_mut();
+        if kept.take_if(|(known, _)| **known != *destination).is_some() {
+            self.trouble.set(None);
+        }
     }
 
     fn failed(&self, to: &str, failure: &Failure) {
@@ -177,7 +231,7 @@ impl Post {
             warn!(
                 destination = to,
                 reason = why,
-                "nobody takes notices of alarms; they wait with their devices"
+                "failed to deliver notifications; they are retried"
             );
         }
         let trouble = Trouble::after(former, Instant::now(), wished, rand::random());
@@ -185,36 +239,24 @@ impl Post {
         metrics::counter!(names::NOTICES, "outcome" => "failed").increment(1);
     }
 
-    async fn deliver(&self, backend: &Arc<dyn Backend>, means: &Means, parcel: Parcel, to: &str) {
-        if self.failed_at.get() == self.attempts.get() && matches!(means, Means::Broker(_)) {
+    async fn deliver(&self, backend: &Arc<dyn Backend>, sender: &Sender, parcel: Parcel, to: &str) {
+        // Otherwise each remaining parcel would wait for its own timeout.
+        if self.failed_at.get() == self.attempts.get() && self.trouble.get().is_some() {
             return;
         }
         let others_accepted = self.rejections.borrow().others_were_accepted(&parcel.dues);
-        let sent = match means {
-            Means::Webhook(webhook) => {
-                let (id, body) = as_webhook(&parcel);
-                webhook.post(&id, body).await
-            }
-            Means::Mail(mailer) => {
-                let scene = scene(&**backend, &parcel).await;
-                let letter = Letter::write(&scene, parcel.subject.as_deref(), parcel.text.as_deref());
-                mailer.send(&id_of(&parcel), letter).await
-            }
-            Means::Broker(outlet) => {
-                // Whoever comes meanwhile is told at the next look.
-                let Some(mut open) = outlet.borrow_mut().take() else {
-                    return;
-                };
-                let sent = as_records(&**backend, &parcel, &mut open).await;
-                *outlet.borrow_mut() = Some(open);
-                sent
-            }
-        };
-        let settled = match sent {
-            Ok(()) => {
+        let settled = match sender.send(&**backend, &parcel).await {
+            Ok(partial) => {
+                if let Some(reason) = describe(&partial.recipients) {
+                    warn!(destination = to, reason, "failed to deliver a mail to some recipients");
+                    self.error.replace(Some(reason));
+                }
+                if let Sender::Mail(mailer) = sender {
+                    mailer.retry_deferred(partial);
+                }
                 self.rejections.borrow_mut().accepted(self.attempts.get());
                 if self.trouble.take().is_some() {
-                    info!(destination = to, "notices of alarms are taken again");
+                    info!(destination = to, "the destination accepts notifications again");
                 }
                 Settled::Sent
             }
@@ -276,114 +318,36 @@ pub async fn settle(backend: &dyn Backend, dues: &[Due], how: &dyn Fn(Vec<u64>) 
         .await;
 }
 
-/// Of one notice its own; of several one that names them all.
-fn id_of(parcel: &Parcel) -> String {
-    let mut ids = parcel.dues.iter().map(|due| due.owed.id(&due.device));
-    match parcel.dues.len() {
-        1 => ids.next().unwrap_or_default(),
-        _ => format!("msg_{}", digest(ids.collect::<Vec<_>>().join(",").as_bytes())),
-    }
+pub fn tenant_name(backend: &dyn Backend, tenant: TenantId) -> String {
+    let tenants = backend.tenants().borrow().clone();
+    tenants.get(tenant).map_or("?", |tenant| &tenant.name).to_owned()
 }
 
-fn record(due: &Due) -> Record {
-    let owed = &due.owed;
-    Record::Changed(Box::new(Changed {
-        device: due.device.device.clone(),
-        version: owed.alarm.number,
-        at: owed.at,
-        term: 0,
-        index: 0,
-        place: (0, 0),
-        event: Event::AlarmChanged(Box::new(AlarmChanged {
-            rule: owed.rule.clone(),
-            revision: owed.revision,
-            change: owed.change,
-            alarm: (*owed.alarm).clone(),
-            owed: vec![owed.clone()],
-            is_kept: false,
-        })),
-    }))
+/// The HTTP or SMTP status in the reason of a failure. Unlike the reason, it has few values and suits a label.
+fn status_code(reason: &str) -> &str {
+    let mut words = reason
+        .split([' ', '(', ')', ','])
+        .map(|word| word.trim_end_matches(':'));
+    let code = words.find(|word| word.parse::<u16>().is_ok_and(|code| (300..600).contains(&code)));
+    code.unwrap_or("none")
 }
 
-/// `type`, `timestamp` and `data`, as the Standard Webhooks specification has them.
-fn as_webhook(parcel: &Parcel) -> (String, String) {
-    let first = &parcel.dues[0].owed;
-    let notice = |due: &Due| json!(AlarmNotice::new(&due.device, &due.owed));
-    let data = match parcel.dues.as_slice() {
-        [one] => notice(one),
-        many => {
-            let alarms: Vec<Value> = many.iter().take(ALARMS_MAX).map(notice).collect();
-            json!({ "rule": first.rule, "count": many.len(), "alarms": alarms })
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_label_is_the_status_of_the_response() {
+        for (reason, code) in [
+            ("it answers 401 Unauthorized: error 500", "401"),
+            (
+                "the mail server rejected it: permanent error (535): 5.7.8 bad credentials",
+                "535",
+            ),
+            ("it cannot be reached: Connection refused (os error 111)", "none"),
+            ("broker:443 cannot be reached", "none"),
+        ] {
+            assert_eq!(status_code(reason), code);
         }
-    };
-    let body = json!({
-        "type": format!("alarm.{}", first.change.name()), "timestamp": stamp::text(first.at), "data": data,
-    });
-    (id_of(parcel), body.to_string())
-}
-
-async fn as_records(backend: &dyn Backend, parcel: &Parcel, outlet: &mut Outlet) -> Result<(), Failure> {
-    let mut by_shard: BTreeMap<ShardId, Vec<&Due>> = BTreeMap::new();
-    for due in &parcel.dues {
-        by_shard.entry(backend.shard_of(&due.device)).or_default().push(due);
-    }
-    for (shard, dues) in by_shard {
-        let tenant = dues[0].device.tenant;
-        let items = (0..).zip(dues).map(|(number, due)| {
-            let record = record(due);
-            let (kind, text) = told(shard, tenant, &record);
-            Item {
-                number,
-                record,
-                kind,
-                text: Some(text),
-            }
-        });
-        let mut batch = Batch {
-            source: Source {
-                tenant,
-                topic: Topic::Changes,
-                shard,
-            },
-            items: items.collect(),
-            next: 0,
-            taken: BTreeSet::new(),
-            corrupt: 0,
-        };
-        outlet.send(&mut batch).await?;
-    }
-    Ok(())
-}
-
-/// What a mail may tell; twins are read only for templates that name them.
-async fn scene(backend: &dyn Backend, parcel: &Parcel) -> Scene {
-    let words = [&parcel.subject, &parcel.text].into_iter().flatten();
-    let asks_twins = words
-        .into_iter()
-        .any(|text| text.contains("tags") || text.contains("reported"));
-    let told = parcel.dues.iter().take(TOLD_MAX);
-    let alarms = stream::iter(told).map(|due| async move {
-        let mut about = About::new(&due.device.device, &due.owed);
-        if !asks_twins {
-            return about;
-        }
-        if let Ok(reply) = backend.call(&due.device, Command::ReadTwin, DEADLINE).await {
-            if let Answer::Twin(twin) = reply.answer {
-                let read = |section: Section| serde_json::from_str(&twin.sections[section as usize].json);
-                about.tags = read(Section::Tags).unwrap_or_default();
-                about.reported = read(Section::Reported).unwrap_or_default();
-            }
-        }
-        about
-    });
-    let alarms: Vec<About> = alarms.buffered(AT_ONCE).collect().await;
-    let first = &parcel.dues[0].owed;
-    Scene {
-        rule: first.rule.to_string(),
-        change: first.change.name(),
-        severity: first.alarm.severity.name(),
-        count: parcel.dues.len(),
-        first: alarms[0].clone(),
-        alarms,
     }
 }

@@ -91,12 +91,7 @@ mod tests {
     use crate::notices::clerk::tests::due;
 
     fn select(state: &mut Rejections, numbers: &[u64], now: Instant) -> Vec<Vec<u64>> {
-        let parcel = Parcel {
-            dues: numbers.iter().map(|number| due("hot", *number)).collect(),
-            subject: None,
-            text: None,
-            wanted: None,
-        };
+        let parcel = Parcel::of(None, numbers.iter().map(|number| due("hot", *number)).collect());
         let numbers = |parcel: &Parcel| parcel.dues.iter().map(|due| due.owed.number).collect();
         state.select(vec![parcel], true, now).iter().map(numbers).collect()
     }

@@ -28,6 +28,9 @@ pub const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 /// An unused connection to a broker is closed after this time. Azure drops it silently after 240 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// With a body template each record is one request, and the route's offset advances only after a batch.
+const TEMPLATED_RECORDS_MAX: usize = 32;
+
 /// Why a destination did not take all of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
@@ -41,6 +44,11 @@ pub enum Failure {
 }
 
 impl Failure {
+    pub fn into_reason(self) -> String {
+        let (Self::Away(reason, _) | Self::Refused(reason) | Self::Lost(reason)) = self;
+        reason
+    }
+
     /// The failure happened before any record was sent, so no record caused it.
     fn of_connection(self) -> Self {
         match self {
@@ -75,13 +83,30 @@ pub enum Way {
 impl Way {
     pub fn to(destination: Arc<Destination>, naming: Naming) -> Self {
         let way = match &destination.place {
-            Place::Webhook(url) => Webhook::new(url.clone(), &destination, naming).map(Self::Webhook),
+            Place::Webhook(url) => Webhook::new(url.clone(), destination.clone(), naming).map(Self::Webhook),
             Place::Kafka { tls, .. } => dial::tls(&destination, *tls)
                 .map(|tls| Self::Kafka(Rc::new(KafkaCluster::new(destination.clone(), tls)))),
             Place::Mqtt { tls, .. } => dial::tls(&destination, *tls).map(|tls| Self::Mqtt(destination.clone(), tls)),
             Place::Mail { .. } => Err("mail tells of alarms, and takes no records of feeds".to_owned()),
         };
         way.unwrap_or_else(Self::Nowhere)
+    }
+
+    /// Sets a route's body template, which only a webhook uses.
+    #[must_use]
+    pub fn with_body(mut self, template: Option<&str>) -> Self {
+        if let Self::Webhook(webhook) = &mut self {
+            webhook.template = template.map(Arc::from);
+        }
+        self
+    }
+
+    /// The most records in one batch.
+    pub fn records_max(&self) -> usize {
+        match self {
+            Self::Webhook(webhook) if webhook.template.is_some() => TEMPLATED_RECORDS_MAX,
+            _ => usize::MAX,
+        }
     }
 
     /// Whether telemetry is sent as JSON.

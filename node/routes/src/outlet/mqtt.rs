@@ -330,6 +330,8 @@ mod tests {
                 tenants: Vec::new(),
                 plaintext: false,
                 mail: None,
+                format: None,
+                headers: Default::default(),
             };
             let mut batch = batch(&[("pump", "21"), ("lamp", "7")]);
             let sent = Mqtt::new(Arc::new(destination), None).send(&mut batch).await;

@@ -1,18 +1,22 @@
 //! POSTs records as JSON, signed as the Standard Webhooks specification says.
 
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use actors::audit::digest;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use hmac::{Hmac, Mac as _};
-use node_base::destinations::{signing_key, Destination};
-use node_base::{clock, https};
+use node_base::destinations::{signing_key, Destination, WebhookFormat};
+use node_base::route::shortened;
+use node_base::{clock, https, json_template};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use reqwest::{Client, StatusCode, Url};
+use reqwest::{Client, Response, StatusCode, Url};
+use serde_json::{json, Map, Value};
 use sha2::Sha256;
+use tokio::time::timeout;
 
 use super::{away, Failure, Naming, ANSWER_DEADLINE};
 use crate::batch::Batch;
@@ -20,9 +24,15 @@ use crate::batch::Batch;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Many servers close what was silent for five seconds, perhaps while the next request is on its way.
 const IDLE: Duration = Duration::from_secs(4);
+/// How much of an error response is read, and for how long.
+const ERROR_BODY_BYTES_MAX: usize = 16 * 1024;
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub struct Webhook {
+    /// A route's body template.
+    pub(super) template: Option<Arc<str>>,
+    destination: Arc<Destination>,
     client: Client,
     url: Url,
     key: Option<Vec<u8>>,
@@ -32,7 +42,7 @@ pub struct Webhook {
 impl Webhook {
     /// # Errors
     /// Nobody's certificates are believed.
-    pub fn new(url: Url, destination: &Destination, naming: Naming) -> Result<Self, String> {
+    pub fn new(url: Url, destination: Arc<Destination>, naming: Naming) -> Result<Self, String> {
         let builder = Client::builder()
             .user_agent(concat!("holdfast/", env!("CARGO_PKG_VERSION")))
             .no_proxy()
@@ -45,19 +55,68 @@ impl Webhook {
             ("https", None) => https::believing(builder, https::roots(None)?)?,
             _ => builder,
         };
-        let secret = destination.secret.as_ref();
+        let is_signed = destination.format != Some(WebhookFormat::PagerDuty);
+        let secret = destination.secret.as_ref().filter(|_| is_signed);
+        let key = secret.and_then(|secret| signing_key(&secret.0));
         Ok(Self {
+            template: None,
+            destination,
             client: builder.build().map_err(|error| error.to_string())?,
             url,
-            key: secret.and_then(|secret| signing_key(&secret.0)),
+            key,
             naming,
         })
     }
 
+    pub fn format(&self) -> Option<WebhookFormat> {
+        self.destination.format
+    }
+
     /// # Errors
-    /// Nothing of the batch was taken, as far as is known.
+    /// A request failed. Records that were accepted before it are noted in the batch.
     pub async fn send(&self, batch: &mut Batch) -> Result<(), Failure> {
-        self.post(&self.id(batch), body(batch)).await
+        let Some(template) = &self.template else {
+            let numbers = || batch.items.iter().map(|item| item.number);
+            let range = (numbers().next().unwrap_or(0), numbers().next_back().unwrap_or(0));
+            return self.post(&self.id(batch, range), body(batch)).await;
+        };
+        let waiting: Vec<_> = batch.waiting().map(|item| (item.number, item.text.clone())).collect();
+        for (number, text) in waiting {
+            let event: Value = serde_json::from_str(text.as_deref().unwrap_or("null")).unwrap_or_default();
+            let body = json_template::render(template, &json!({ "number": number, "event": event }));
+            let body = body.map_err(Failure::Refused)?;
+            self.post(&self.id(batch, (number, number)), body).await?;
+            batch.taken.insert(number);
+        }
+        Ok(())
+    }
+
+    /// PagerDuty expects its secret in the body. It is added after rendering, so no template can read it.
+    fn with_routing_key(&self, body: String) -> Result<String, Failure> {
+        let (Some(WebhookFormat::PagerDuty), Some(key)) = (self.format(), &self.destination.secret) else {
+            return Ok(body);
+        };
+        let mut event: Map<String, Value> = serde_json::from_str(&body)
+            .map_err(|_| Failure::Refused("the body for PagerDuty must be a JSON object".to_owned()))?;
+        event.insert("routing_key".to_owned(), json!(String::from_utf8_lossy(&key.0)));
+        Ok(Value::Object(event).to_string())
+    }
+
+    /// The start of an error response, on one line and without secrets.
+    async fn error_body(&self, mut response: Response) -> String {
+        let mut bytes = Vec::new();
+        let read = async {
+            while let Ok(Some(chunk)) = response.chunk().await {
+                bytes.extend_from_slice(&chunk);
+                if bytes.len() >= ERROR_BODY_BYTES_MAX {
+                    break;
+                }
+            }
+        };
+        // The status is useful without the body.
+        let _ = timeout(ERROR_BODY_TIMEOUT, read).await;
+        let text = self.destination.redact(&String::from_utf8_lossy(&bytes));
+        shortened(text.split_whitespace().collect::<Vec<_>>().join(" "))
     }
 
     /// `id`: the same whenever the same is sent again.
@@ -65,33 +124,34 @@ impl Webhook {
     /// # Errors
     /// It was not taken, as far as is known.
     pub async fn post(&self, id: &str, body: String) -> Result<(), Failure> {
-        let at = clock::now().0 / 1_000;
+        let (at, body) = (clock::now().0 / 1_000, self.with_routing_key(body)?);
         let mut request = self
             .client
             .post(self.url.clone())
-            .header(CONTENT_TYPE, "application/json");
+            .header(CONTENT_TYPE, "application/json")
+            .headers(self.destination.headers.clone());
         request = request.header("webhook-id", id).header("webhook-timestamp", at);
         if let Some(key) = &self.key {
             request = request.header("webhook-signature", signature(key, id, at, &body));
         }
         let answer = request.body(body).send().await.map_err(|error| unanswered(&error))?;
+        let status = answer.status();
+        if status.is_success() {
+            return Ok(());
+        }
         let retry_after = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-        judge(
-            answer.status(),
-            retry_after.and_then(|text| delay(text, SystemTime::now())),
-        )
+        let retry_after = retry_after.and_then(|text| delay(text, SystemTime::now()));
+        Err(classify(status, retry_after, &self.error_body(answer).await))
     }
 
     /// The same for the same records of the same route, so that whoever gets them twice can tell.
-    fn id(&self, batch: &Batch) -> String {
+    fn id(&self, batch: &Batch, (first, last): (u64, u64)) -> String {
         let Naming {
             cluster,
             route,
             revision,
         } = &self.naming;
         let (tenant, topic, shard) = (batch.source.tenant.0, batch.source.topic.name(), batch.source.shard);
-        let numbers = || batch.items.iter().map(|item| item.number);
-        let (first, last) = (numbers().next().unwrap_or(0), numbers().next_back().unwrap_or(0));
         let mut what = format!("{cluster}/{tenant}/{route}/{revision}/{topic}/{shard}/{first}-{last}");
         // Records in this range that were delivered as probes are not in the body.
         what.extend(batch.taken.range(first..=last).map(|number| format!("!{number}")));
@@ -148,19 +208,19 @@ fn delay(text: &str, now: SystemTime) -> Option<Duration> {
 }
 
 /// Classifies a response by whether a record can be its cause.
-fn judge(status: StatusCode, retry_after: Option<Duration>) -> Result<(), Failure> {
-    if status.is_success() {
-        return Ok(());
-    }
-    let reason = format!("it answers {status}");
-    Err(match status.as_u16() {
-        300..=399 => away(format!("{reason}, and redirects are not followed")),
+fn classify(status: StatusCode, retry_after: Option<Duration>, body: &str) -> Failure {
+    let reason = match body {
+        "" => format!("it answers {status}"),
+        body => format!("it answers {status}: {body}"),
+    };
+    match status.as_u16() {
+        300..=399 => away(format!("it answers {status}, and redirects are not followed")),
         _ if retry_after.is_some() => Failure::Away(reason, retry_after),
         400 | 413 | 415 | 422 => Failure::Refused(reason),
         // A firewall rule, a conflict or an exception in the handler can depend on the record.
         403 | 409 | 500 => Failure::Lost(reason),
         _ => away(reason),
-    })
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,248 @@
+//! Destinations of rules and routes: their state, test notifications, and the checks of templates against them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use actix_web::{web, HttpResponse};
+use actors::id::{ShardId, TenantId};
+use actors::level::Level;
+use actors::rules::{Notice, Way};
+use cluster::catalog::DefinitionKind;
+use cluster::requests::delivery_errors::ListDeliveryErrors;
+use futures::{stream, StreamExt as _};
+use node_base::audit::Told;
+use node_base::clock::now;
+use node_base::destinations::{Destination, Destinations, Place, WebhookFormat};
+use node_base::json_template;
+use node_base::route::{self, Note, Route};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::timeout;
+use utoipa::ToSchema;
+
+use super::context::Context;
+use super::problem::{Ask, Kind, Problem};
+
+/// Tenants whose routes are read concurrently.
+const TENANTS_AT_ONCE: usize = 8;
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DestinationView {
+    pub name: String,
+    /// `webhook`, `email`, `mqtt` or `kafka`.
+    pub kind: &'static str,
+    /// `slack`, `teams`, `pagerduty` or `alertmanager`.
+    pub format: Option<&'static str>,
+    /// `failing`; `ok` if no failure is known; `unknown` if a node did not answer.
+    pub state: &'static str,
+    /// Why delivery fails, with the receiver's response.
+    pub last_error: Option<String>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DestinationList {
+    /// In the order of their names.
+    pub items: Vec<DestinationView>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DestinationFailure {
+    pub tenant: String,
+    pub destination: String,
+    /// The route that fails; null for notifications of alarms.
+    pub route: Option<String>,
+    /// With the receiver's response.
+    pub error: String,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DestinationFailureList {
+    pub items: Vec<DestinationFailure>,
+    /// False if a node did not answer.
+    pub complete: bool,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DestinationTestResult {
+    pub destination: String,
+    /// The node that sent the notification, with its own configuration.
+    pub node: u64,
+    pub delivered: bool,
+    /// With the receiver's response.
+    pub error: Option<String>,
+}
+
+#[utoipa::path(get, path = "/api/v1/destinations", tag = "alarms", operation_id = "listDestinations",
+    responses((status = 200, description = "The destinations that the tenant may use", body = DestinationList)))]
+pub async fn list(context: Context) -> HttpResponse {
+    let failures = failures(&context, Some(context.tenant)).await;
+    let view = |(name, destination): (String, Arc<Destination>)| {
+        let failure = failures.items.iter().find(|failure| failure.destination == name);
+        DestinationView {
+            kind: destination.place.kind(),
+            format: destination.format.map(WebhookFormat::name),
+            state: match (failure, failures.complete) {
+                (Some(_), _) => "failing",
+                (None, true) => "ok",
+                (None, false) => "unknown",
+            },
+            last_error: failure.map(|failure| failure.error.clone()),
+            name,
+        }
+    };
+    let items = of_tenant(&context).into_iter().map(view).collect();
+    HttpResponse::Ok().json(DestinationList { items })
+}
+
+#[utoipa::path(get, path = "/api/v1/cluster/destination-failures", tag = "cluster",
+    operation_id = "listDestinationFailures",
+    responses((status = 200, description = "Failing destinations of all tenants", body = DestinationFailureList)))]
+pub async fn list_failures(context: Context) -> HttpResponse {
+    HttpResponse::Ok().json(failures(&context, None).await)
+}
+
+#[utoipa::path(post, path = "/api/v1/destinations/{name}/test", tag = "alarms", operation_id = "testDestination",
+    params(("name" = String, Path, description = "Destination")),
+    responses((status = 200, description = "The result of one attempt", body = DestinationTestResult),
+        (status = 404, description = "The tenant has no such destination")))]
+pub async fn test(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+    let name = name.into_inner();
+    let destination = of_tenant(&context).remove(&name).ok_or_else(|| {
+        let detail = format!("the tenant has no destination {name:?}; `holdfast destination list` shows them");
+        Problem::new(Kind::DestinationNotFound, detail)
+    })?;
+    let send = context.app.config.destination_test;
+    let send = send.ok_or_else(|| Problem::new(Kind::Internal, "this node cannot send test notifications"))?;
+    // Before the attempt: the client may disconnect during it.
+    let record = Told {
+        object: format!("destination {name}"),
+        before: String::new(),
+        after: json!({ "test_notification": true }).to_string(),
+    };
+    let kind = (context.tenant, cluster::audit::Kind::Changed);
+    context.app.config.desk.note(kind, context.by(), record, now());
+    let (backend, limit) = (context.app.backend.clone(), context.left());
+    let error = match timeout(limit, send(backend, context.tenant, destination)).await {
+        Ok(sent) => sent.err(),
+        Err(_) => Some(format!("no response within {:.1} s", limit.as_secs_f64())),
+    };
+    Ok(HttpResponse::Ok().json(DestinationTestResult {
+        destination: name,
+        node: context.app.backend.node(),
+        delivered: error.is_none(),
+        error,
+    }))
+}
+
+fn tenant_name(context: &Context, tenant: TenantId) -> String {
+    let tenants = context.app.backend.tenants().borrow().clone();
+    tenants.get(tenant).map_or("", |tenant| &tenant.name).to_owned()
+}
+
+fn of_tenant(context: &Context) -> Destinations {
+    let (tenant, mut all) = (
+        tenant_name(context, context.tenant),
+        (*context.app.live.destinations()).clone(),
+    );
+    all.retain(|_, destination| destination.is_for(&tenant));
+    all
+}
+
+/// Of one tenant, or of all.
+async fn failures(context: &Context, only: Option<TenantId>) -> DestinationFailureList {
+    let definitions = context.app.backend.definitions();
+    let tenants = definitions.all(DefinitionKind::Route).map(|(key, _)| key.0);
+    let tenants: BTreeSet<TenantId> = tenants.filter(|id| only.is_none_or(|only| only == *id)).collect();
+    let of_routes = stream::iter(tenants).map(|tenant| route_failures(context, tenant));
+    let of_routes = of_routes.buffered(TENANTS_AT_ONCE).collect::<Vec<_>>();
+    let (of_rules, mut parts) = futures::join!(notification_failures(context, only), of_routes);
+    parts.insert(0, of_rules);
+    DestinationFailureList {
+        complete: parts.iter().all(Option::is_some),
+        items: parts.into_iter().flatten().flatten().collect(),
+    }
+}
+
+/// `None`: the node that sends notifications did not answer.
+async fn notification_failures(context: &Context, only: Option<TenantId>) -> Option<Vec<DestinationFailure>> {
+    let backend = &context.app.backend;
+    let sender = backend.leader(ShardId::CATALOG);
+    let sender = sender.filter(|_| backend.level() >= Level::DEAD_LETTERS)?;
+    let errors = context.ask(sender, ListDeliveryErrors(only)).await.ok()?;
+    let failures = errors.0.into_iter().map(|((tenant, to), error)| DestinationFailure {
+        tenant: tenant_name(context, tenant),
+        destination: to.rsplit('/').next().unwrap_or_default().to_owned(),
+        route: None,
+        error,
+    });
+    Some(failures.collect())
+}
+
+/// `None`: a shard did not answer.
+async fn route_failures(context: &Context, tenant: TenantId) -> Option<Vec<DestinationFailure>> {
+    let backend = &context.app.backend;
+    let groups = context.finish(backend.feed_groups(tenant, context.left()), Ask::Read);
+    let groups: BTreeMap<_, _> = groups.await.ok()?.into_iter().collect();
+    let definitions = backend.definitions();
+    let routes = definitions.of(tenant, DefinitionKind::Route);
+    let failures = routes.filter_map(|(name, definition)| {
+        let mut cursors = groups.get(&route::group(tenant, name))?.cursors.values();
+        let error = cursors.find_map(|cursor| Note::read(&cursor.note).told.error)?;
+        Some(DestinationFailure {
+            tenant: tenant_name(context, tenant),
+            destination: serde_json::from_str::<Route>(&definition.text).ok()?.to,
+            route: Some(name.to_owned()),
+            error,
+        })
+    });
+    Some(failures.collect())
+}
+
+/// Older nodes would ignore a route's `body`, and skip a whole rule that has a new key.
+pub fn require_level(context: &Context, key: &str) -> Result<(), Problem> {
+    if context.app.backend.level() >= Level::NOTIFICATION_OPTIONS {
+        return Ok(());
+    }
+    let detail = format!("{key} needs feature level 2; finish the upgrade first");
+    Err(Problem::new(Kind::ClusterConflict, detail))
+}
+
+fn check_body(context: &Context, template: &str) -> Result<(), Problem> {
+    json_template::check(template).map_err(|reason| Problem::new(Kind::InvalidBody, format!("body: {reason}")))?;
+    require_level(context, "body")
+}
+
+/// Checks the templates of a rule's action, if it is a webhook.
+pub fn check_webhook_action(context: &Context, action: &Notice, destination: &Destination) -> Result<(), Problem> {
+    let Way::Webhook(name) = &action.way else { return Ok(()) };
+    if let Some(template) = &action.body {
+        return check_body(context, template);
+    }
+    if action.subject.is_none() && action.text.is_none() {
+        return Ok(());
+    }
+    if destination.format.is_none() {
+        let detail = format!("subject and text need a destination with a format, and {name} has none; use body");
+        return Err(Problem::new(Kind::InvalidBody, detail));
+    }
+    require_level(context, "subject or text of a webhook")
+}
+
+/// Checks a route's template against its destination.
+pub fn check_route(context: &Context, route: &Route) -> Result<(), Problem> {
+    let destinations = context.app.live.destinations();
+    let Some(destination) = destinations.get(&route.to) else {
+        return Ok(());
+    };
+    let detail = match (&route.body, &destination.place, destination.format) {
+        (Some(template), Place::Webhook(_), _) => return check_body(context, template),
+        (Some(_), ..) => "body applies only to a webhook".to_owned(),
+        (None, _, Some(format)) => format!(
+            "body is missing: the format {} of {} covers only notifications of alarms",
+            format.name(),
+            route.to
+        ),
+        (None, _, None) => return Ok(()),
+    };
+    Err(Problem::new(Kind::InvalidBody, detail))
+}

@@ -1,0 +1,101 @@
+//! Re-sends open alarms to an Alertmanager, which keeps alerts only in memory and expects its clients to repeat them.
+//!
+//! A refresh runs in the destination's own turn, so it cannot overtake the notification that resolves an alert.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::rules::{Change, Owed, Rule};
+use cluster::api::AlarmQuery;
+use node_base::backend::Backend;
+use node_base::clock::now;
+use tokio::time::Instant;
+
+use super::history::action_of;
+use super::post::{Due, Parcel, DEADLINE};
+
+const INTERVAL: Duration = Duration::from_secs(30);
+/// Devices per turn.
+const PAGE_DEVICES: u32 = 500;
+/// A younger alarm may have a pending notification that was not collected yet.
+const AGE_MIN_MS: u64 = 10_000;
+
+/// The input of one turn.
+pub struct RefreshRequest {
+    pub tenant: TenantId,
+    /// The rules that send to this destination in its format.
+    pub rules: Vec<Arc<Rule>>,
+    /// By device and rule: alarms whose notification still waits, for example during quiet hours.
+    pub pending: BTreeSet<(DeviceId, Box<str>)>,
+}
+
+/// The position in the list of open alarms.
+#[derive(Clone, Default)]
+pub struct RefreshCursor {
+    after: Option<DeviceId>,
+    not_before: Option<Instant>,
+}
+
+impl RefreshCursor {
+    pub fn is_due(&self) -> bool {
+        self.not_before.is_none_or(|at| at <= Instant::now())
+    }
+
+    /// The next pass starts from the beginning, after the interval.
+    pub fn end_pass(&mut self) {
+        (self.after, self.not_before) = (None, Some(Instant::now() + INTERVAL));
+    }
+
+    /// Reads the next page of open alarms, and returns one parcel per rule. `to`: the destination's kind and name.
+    pub async fn next_page(&mut self, backend: &dyn Backend, to: &str, request: &RefreshRequest) -> Vec<Parcel> {
+        let query = AlarmQuery {
+            tenant: request.tenant,
+            of: None,
+            after: self.after.take(),
+            limit: PAGE_DEVICES,
+            ended: false,
+            states: Vec::new(),
+            severities: Vec::new(),
+            rule: None,
+            since: None,
+            filter: String::new(),
+        };
+        // After a failure, the next pass starts from the beginning.
+        let page = backend.alarms(query, DEADLINE).await.unwrap_or_default();
+        self.after = page.next;
+        if self.after.is_none() {
+            self.end_pass();
+        }
+        let (now, mut parcels) = (now(), Vec::new());
+        for rule in &request.rules {
+            let dues = page.devices.iter().filter_map(|device| {
+                let open = device.alarms.iter().find(|open| open.rule == rule.name)?;
+                let at = open.alarm.raised_at.filter(|at| at.plus_millis(AGE_MIN_MS) <= now)?;
+                let key: (DeviceId, Box<str>) = (device.device.clone(), rule.name.as_str().into());
+                if open.alarm.shadow || request.pending.contains(&key) {
+                    return None;
+                }
+                let owed = Owed {
+                    number: 0,
+                    at,
+                    rule: key.1,
+                    revision: rule.revision,
+                    action: 0,
+                    to: to.into(),
+                    change: Change::Raised,
+                    alarm: Box::new(open.alarm.clone()),
+                    merged: 0,
+                };
+                let device = DeviceKey::new(request.tenant, key.0);
+                Some(Due { device, owed })
+            });
+            let dues: Vec<Due> = dues.collect();
+            if let Some(action) = dues.first().map(|due| action_of(rule, &due.owed)) {
+                parcels.push(Parcel::of(action, dues));
+            }
+        }
+        parcels
+    }
+}
