@@ -116,26 +116,46 @@ install_node_modules() {
   printf '%s\n' "${node_modules[*]}" >"$home/installed"
 }
 
-# Debian's Prometheus, unpacked beside the rest and not installed: installing it would start it as
-# a service of this machine.
+# unpack PACKAGE DIRECTORY: a Debian package, unpacked beside the rest and not installed, because installing it would
+# start it as a service of this machine.
+unpack() {
+  local package=$1 home=$2 work
+  say "unpacking Debian's $package into $home"
+  work=$(mktemp -d)
+  if ! (cd "$work" && apt-get download -q "$package" >/dev/null 2>&1); then
+    [ "$(id -u)" -eq 0 ] || fail 'package lists are missing. Run this, then try again: sudo apt-get update'
+    apt-get update -q
+    (cd "$work" && apt-get download -q "$package")
+  fi
+  rm -rf "$home.new"
+  dpkg-deb --extract "$work/$package"_*.deb "$home.new"
+  rm -rf "$home" "$work"
+  mv "$home.new" "$home"
+}
+
+can_unpack() { command -v apt-get >/dev/null && command -v dpkg-deb >/dev/null; }
+
 install_prometheus() {
   local home=$cache/prometheus
   if command -v prometheus >/dev/null && command -v promtool >/dev/null; then return 0; fi
   if [ -x "$home/usr/bin/prometheus" ] && [ -x "$home/usr/bin/promtool" ]; then return 0; fi
-  command -v apt-get >/dev/null && command -v dpkg-deb >/dev/null ||
-    fail 'prometheus and promtool are missing. Install them so that they are in PATH, then run this again.'
-  say "unpacking Debian's prometheus into $home"
-  local work
-  work=$(mktemp -d)
-  if ! (cd "$work" && apt-get download -q prometheus >/dev/null 2>&1); then
-    [ "$(id -u)" -eq 0 ] || fail 'package lists are missing. Run this, then try again: sudo apt-get update'
-    apt-get update -q
-    (cd "$work" && apt-get download -q prometheus)
+  can_unpack || fail 'prometheus and promtool are missing. Install them so that they are in PATH, then run this again.'
+  unpack prometheus "$home"
+}
+
+# Debian's build reads its templates from a fixed absolute path. The copy has a relative path of the same length
+# instead, and the tests run it in its own directory.
+install_alertmanager() {
+  local home=$cache/alertmanager
+  if [ -x "$home/alertmanager" ]; then return 0; fi
+  if ! can_unpack; then
+    unavailable alertmanager "notifications to a real Alertmanager: they need apt-get and dpkg-deb"
+    return 0
   fi
-  rm -rf "$home.new"
-  dpkg-deb --extract "$work"/prometheus_*.deb "$home.new"
-  rm -rf "$home" "$work"
-  mv "$home.new" "$home"
+  unpack prometheus-alertmanager "$home"
+  LC_ALL=C sed 's|/usr/share/prometheus/alertmanager|usr/share/prometheus//alertmanager|g' \
+    "$home/usr/bin/prometheus-alertmanager" >"$home/alertmanager"
+  chmod +x "$home/alertmanager"
 }
 
 # The tests of backups write into a store that speaks S3, unpacked beside the rest.
@@ -167,4 +187,5 @@ install_node_modules
 # The deployment files and Python are checked by these.
 install_pinned checkers "${checkers[@]}"
 install_prometheus
+install_alertmanager
 install_store

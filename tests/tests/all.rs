@@ -25,6 +25,7 @@ mod client_keys_at_rest;
 mod client_messages;
 mod client_methods;
 mod client_mosquitto;
+mod client_notifications;
 mod client_paho;
 mod client_peer;
 mod client_raw;

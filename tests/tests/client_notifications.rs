@@ -1,0 +1,45 @@
+//! Notifications to mail servers, mocks of chat and paging services, and a real Alertmanager. The assertions are in
+//! `tests/python/notifications.py`.
+
+use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::{lab, python};
+
+/// A line `holdfast ARGS` of the script runs that command, and leaves its exit code and output in `command.txt`.
+#[track_caller]
+fn play(name: &str) {
+    let cluster = Cluster::up(1);
+    let dir = cluster.path().to_str().expect("a path in UTF-8");
+    python::run_with(&cluster, "notifications.py", name, |line| {
+        let Some(words) = line.strip_prefix("holdfast ") else {
+            return false;
+        };
+        let args: Vec<&str> = words.split(' ').chain(["--dir", dir]).collect();
+        let (code, output) = told(&holdfast(&args));
+        std::fs::write(cluster.path().join("command.txt"), format!("{code} {output}")).expect("written");
+        true
+    });
+    assert!(!cluster.log(1).contains("s3cr3t"), "a secret is in the log");
+    cluster.assert_no_panic();
+}
+
+#[test]
+fn slack_teams_and_pagerduty_get_their_formats() {
+    play("presets");
+}
+
+#[test]
+fn templates_and_headers_shape_requests_and_failures_are_reported() {
+    play("templates");
+}
+
+#[test]
+fn mail_uses_starttls_and_reaches_the_good_recipients() {
+    play("mail");
+}
+
+#[test]
+fn an_alert_lasts_in_alertmanager_until_its_alarm_is_cleared() {
+    if lab::has("alertmanager") {
+        play("alertmanager");
+    }
+}
