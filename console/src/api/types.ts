@@ -277,6 +277,19 @@ export interface Share {
   detail: string;
 }
 
+export interface Destination {
+  name: string;
+  kind: string;
+  format: string | null;
+  state: string;
+  last_error: string | null;
+}
+
+export interface DestinationTest {
+  delivered: boolean;
+  error: string | null;
+}
+
 export interface Delivery {
   id: string;
   device: string;

@@ -15,6 +15,7 @@ import type { Tone } from '../ui/basics';
 import { Action, Ago, Badge, Choice, Empty, Facts, Field, FormDialog, Panel, Trouble, typed, View } from '../ui/basics';
 import { emptyText, Table } from '../ui/table';
 import { Where } from '../ui/where';
+import { Destinations } from './destinations';
 
 export const severityTone = (severity: string): Tone =>
   severity === 'critical' ? 'bad' : severity === 'warning' ? 'warn' : 'plain';
@@ -86,6 +87,7 @@ export function Alarms() {
         empty={emptyText(alarms, isOver ? 'None in the last 30 days.' : state || severity || where ? 'No open alarm matches.' : 'No alarm is open.')}
       />
       <Deliveries />
+      <Destinations />
     </View>
   );
 }

@@ -1,0 +1,58 @@
+/** The destinations of rules and routes: their state, and a test notification for each. */
+
+import { useState } from 'react';
+
+import { ask } from '../api/ask';
+import { useAsk } from '../api/hooks';
+import type { Destination, DestinationTest } from '../api/types';
+import { useMay } from '../session';
+import { Action, Badge, Panel, Trouble } from '../ui/basics';
+import { Table } from '../ui/table';
+
+const PATH = '/api/v1/destinations';
+
+function TestButton({ name }: { name: string }) {
+  const [result, setResult] = useState('');
+  const test = async () => {
+    setResult('');
+    const { body } = await ask<DestinationTest>({ method: 'POST', path: `${PATH}/${encodeURIComponent(name)}/test` });
+    setResult(body.delivered ? 'Delivered.' : `Failed: ${body.error ?? 'unknown error'}`);
+  };
+  return (
+    <>
+      <Action work={test} sure={`Send one test notification to ${name}? Its recipients will see it.`}>
+        Send test
+      </Action>{' '}
+      <span role="status">{result}</span>
+    </>
+  );
+}
+
+function State({ state }: Destination) {
+  if (state === 'ok') return <Badge tone="good">no failure</Badge>;
+  return <Badge tone={state === 'failing' ? 'bad' : 'warn'}>{state}</Badge>;
+}
+
+export function Destinations() {
+  const mayTest = useMay()('messages:write');
+  const { body, problem } = useAsk<{ items: Destination[] }>({ path: PATH }, 10_000);
+  if (!body || body.items.length === 0) return <Trouble problem={problem} />;
+  return (
+    <Panel title="Destinations">
+      <Table
+        label="Destinations"
+        rows={body.items}
+        id={({ name }) => name}
+        empty=""
+        isProse
+        columns={[
+          { title: 'Name', cell: ({ name }) => name },
+          { title: 'Kind', cell: ({ kind, format }) => format ?? kind },
+          { title: 'State', cell: (destination) => <State {...destination} /> },
+          { title: 'Last error', cell: ({ last_error }) => last_error },
+          ...(mayTest ? [{ title: 'Test', cell: ({ name }: Destination) => <TestButton name={name} /> }] : []),
+        ]}
+      />
+    </Panel>
+  );
+}
