@@ -419,6 +419,14 @@ groups:
           summary: "Rule {{ $labels.rule }} cannot evaluate some readings: {{ $labels.reason }}"
           runbook: docs/operations.md#holdfastrulereadingsunevaluated
 
+      - alert: HoldfastDestinationFailing
+        expr: max by (job, tenant, destination, code) (holdfast_destination_failing) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Notifications to {{ $labels.destination }} fail; response code: {{ $labels.code }}"
+          runbook: docs/operations.md#holdfastdestinationfailing
+
       - alert: HoldfastConfigRefused
         expr: increase(holdfast_config_reloads_total{result="refused"}[15m]) > 0
         for: 0s

@@ -568,7 +568,19 @@ tests:
         values: '0x5 2x35'
       - series: 'holdfast_notices_total{job="holdfast", instance="a", outcome="failed"}'
         values: '0x5 1+1x35'
+      - series: 'holdfast_destination_failing{job="holdfast", instance="a", tenant="default", destination="ops", code="535"}'
+        values: '0x5 1x35'
     alert_rule_test:
+      - eval_time: 9m
+        alertname: HoldfastDestinationFailing
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastDestinationFailing
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: default, destination: ops, code: "535" }
+            exp_annotations:
+              summary: "Notifications to ops fail; response code: 535"
+              runbook: docs/operations.md#holdfastdestinationfailing
       - eval_time: 4m
         alertname: HoldfastRouteShardsBlocked
         exp_alerts: []
