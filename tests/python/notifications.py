@@ -269,7 +269,8 @@ def running_alertmanager(port: int) -> Iterator[None]:
 
 
 def alertmanager() -> None:
-    """An alert outlasts resolve_timeout and a restart, and ends with its alarm. Quiet hours hold the refresh too."""
+    """An alert outlasts resolve_timeout and a restart, and ends with its alarm, also after an edit of its severity.
+    Quiet hours hold the refresh too."""
     port = free_port()
     labels = {"alertname": "hot", "severity": "critical", "tenant": "default", "device": "pump"}
     with running_alertmanager(port):
@@ -286,6 +287,7 @@ def alertmanager() -> None:
         found = eventually("the alert returns", lambda: alerts(port))
         assert [alert["labels"] for alert in found] == [labels], found
         assert found[0]["annotations"]["summary"] == "[critical] hot: pump", found
+        rule("hot", {"raise": "body.t > 80", "severity": "info", "then": [{"webhook": "am"}]})
         send("pump", b'{"t": 20}')
         eventually("the alert is resolved", lambda: alerts(port) == [])
 

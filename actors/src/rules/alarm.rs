@@ -127,6 +127,24 @@ pub struct Step {
     pub note: String,
 }
 
+/// Begins the note of a step that changed the severity.
+const SEVERITY_NOTE: &str = "severity changed from ";
+
+impl Step {
+    pub(super) fn severity_note(from: Severity, to: Severity) -> String {
+        format!("{SEVERITY_NOTE}{} to {}", from.name(), to.name())
+    }
+
+    /// The alarm's severity before this step, if an edit of the rule changed it.
+    pub fn former_severity(&self) -> Option<Severity> {
+        let names = self
+            .note
+            .strip_prefix(SEVERITY_NOTE)
+            .filter(|_| self.change == Change::Edited)?;
+        Severity::named(names.split(' ').next()?)
+    }
+}
+
 /// One alarm of one rule and one device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {

@@ -553,7 +553,13 @@ impl<'a> Judge<'a> {
             to: to.into(),
             change,
             alarm: Box::new(Alarm {
-                steps: Vec::new(),
+                // Alertmanager identifies an alert by its severity too, so the former ones have to be resolved.
+                steps: alarm
+                    .steps
+                    .iter()
+                    .filter(|step| step.former_severity().is_some())
+                    .cloned()
+                    .collect(),
                 told: Vec::new(),
                 ..alarm.clone()
             }),

@@ -21,7 +21,7 @@ impl Story {
     }
 
     /// Edits the rule and applies it to the device, twice: the second time must change nothing.
-    fn apply_edit(&mut self, text: Value) {
+    pub(super) fn apply_edit(&mut self, text: Value) {
         self.events.clear();
         self.install(&text, true);
         self.ask(Command::Rules(RuleAsk::ApplyEdits));

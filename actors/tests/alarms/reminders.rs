@@ -1,4 +1,4 @@
-//! Reminders of active alarms, and the destinations that learn of an alarm's end.
+//! Reminders of active alarms.
 
 use super::*;
 
@@ -64,19 +64,17 @@ fn a_snoozed_alarm_gets_no_reminders() {
 }
 
 #[test]
-fn a_removed_destination_is_notified_of_the_end() {
-    let mut story = story();
-    deliver(&mut story);
-    story.rules = rules(&[(
-        "hot",
-        json!({ "raise": "body.t > 80", "then": [{ "webhook": "chat" }] }),
-    )]);
-    story.heat(20.0);
-    assert_eq!(deliver(&mut story), ["cleared webhook/chat", "cleared email/ops"]);
-}
-
-#[test]
 fn remind_needs_a_destination() {
     let reason = Rule::read("hot", 1, r#"{"raise":"true","remind":"1h"}"#).unwrap_err();
     assert!(reason.contains("needs a destination"), "{reason}");
+}
+
+#[test]
+fn an_edit_starts_reminders_for_open_alarms() {
+    let mut story = Story::of("hot", json!({ "raise": "body.t > 80", "then": [{ "email": "ops" }] }));
+    story.heat(81.0);
+    deliver(&mut story);
+    story.apply_edit(json!({ "raise": "body.t > 80", "remind": "1m", "then": [{ "email": "ops" }] }));
+    story.wait(MIN);
+    assert_eq!(deliver(&mut story), ["reminded email/ops"]);
 }

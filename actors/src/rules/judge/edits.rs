@@ -113,6 +113,12 @@ impl<'a> Judge<'a> {
                 };
                 self.change(&rule.name, alarm, (Change::Raised, "", "the rule is live now"));
             }
+            AlarmState::Active if rule.remind_ms.is_some() => {
+                // `remind` may be new or shorter.
+                if let Some(head) = self.track(&rule.name).map(|track| track.head) {
+                    self.move_to(rule, head, None);
+                }
+            }
             _ => {}
         }
     }
@@ -142,7 +148,7 @@ impl<'a> Judge<'a> {
             alarm.told.drain(..surplus);
             let note = match before == rule.severity {
                 true => "the rule has a new destination".to_owned(),
-                false => format!("severity changed from {} to {}", before.name(), rule.severity.name()),
+                false => Step::severity_note(before, rule.severity),
             };
             let step = Step {
                 at: self.now,

@@ -1,7 +1,7 @@
 //! The payloads of Slack, Microsoft Teams, PagerDuty and Alertmanager. No I/O.
 
 use actors::audit::digest;
-use actors::rules::Change;
+use actors::rules::{Change, Severity};
 use actors::time::Timestamp;
 use node_base::letter::Letter;
 use node_base::stamp;
@@ -17,6 +17,8 @@ const DETAIL_BYTES_MAX: usize = 8 * 1024;
 /// An alert that is not refreshed for this long is resolved by Alertmanager. An explicit end overrides its
 /// `resolve_timeout`, so an outage of Holdfast does not look like a recovery.
 const ALERT_LIFETIME_MS: u64 = 86_400_000;
+/// How long refreshes repeat the end of an alert whose severity was edited, as Prometheus does for resolved alerts.
+const RESOLVE_REPEAT_MS: u64 = 15 * 60_000;
 
 fn truncated(text: &str, bytes_max: usize) -> String {
     let text = text.trim();
@@ -80,25 +82,33 @@ pub fn pagerduty(tenant: &str, due: &Due, letter: &Letter) -> Value {
     })
 }
 
-/// One element of the array that `POST /api/v2/alerts` takes. Its labels identify the alarm.
-pub fn alert(tenant: &str, due: &Due, letter: &Letter, now: Timestamp) -> Value {
+/// The elements of one alarm in the array that `POST /api/v2/alerts` takes. The labels identify an alert, so after an
+/// edit of the severity, the alert with the former one is resolved.
+pub fn alerts(tenant: &str, due: &Due, letter: &Letter, now: Timestamp) -> Vec<Value> {
     let (owed, alarm) = (&due.owed, &due.owed.alarm);
-    let mut labels = json!({ "alertname": owed.rule, "severity": alarm.severity.name(), "tenant": tenant });
-    match &alarm.group {
-        Some(group) => labels["group"] = json!(group),
-        None => labels["device"] = json!(due.device.device.to_string()),
-    }
-    let ends_at = match owed.change {
-        Change::Cleared => owed.at.min(now),
-        _ => now.plus_millis(ALERT_LIFETIME_MS),
+    let alert = |severity: Severity, ends_at: Timestamp| {
+        let mut labels = json!({ "alertname": owed.rule, "severity": severity.name(), "tenant": tenant });
+        match &alarm.group {
+            Some(group) => labels["group"] = json!(group),
+            None => labels["device"] = json!(due.device.device.to_string()),
+        }
+        json!({
+            "labels": labels,
+            "annotations": { "summary": letter.subject, "description": truncated(&letter.text, DETAIL_BYTES_MAX) },
+            "startsAt": stamp::text(alarm.raised_at.unwrap_or(alarm.since).min(ends_at)),
+            "endsAt": stamp::text(ends_at),
+        })
     };
-    let starts_at = alarm.raised_at.unwrap_or(alarm.since).min(ends_at);
-    json!({
-        "labels": labels,
-        "annotations": { "summary": letter.subject, "description": truncated(&letter.text, DETAIL_BYTES_MAX) },
-        "startsAt": stamp::text(starts_at),
-        "endsAt": stamp::text(ends_at),
-    })
+    let is_cleared = owed.change == Change::Cleared;
+    let ends_at = match is_cleared {
+        true => owed.at.min(now),
+        false => now.plus_millis(ALERT_LIFETIME_MS),
+    };
+    let superseded = alarm.steps.iter().filter_map(|step| {
+        let former = step.former_severity().filter(|former| *former != alarm.severity)?;
+        (is_cleared || now < step.at.plus_millis(RESOLVE_REPEAT_MS)).then(|| alert(former, step.at.min(now)))
+    });
+    superseded.chain([alert(alarm.severity, ends_at)]).collect()
 }
 
 #[cfg(test)]

@@ -109,8 +109,8 @@ async fn webhook_body(
         Some(WebhookFormat::PagerDuty) => presets::pagerduty(tenant, &dues[0], &letter(backend, parcel, dues).await),
         Some(WebhookFormat::Alertmanager) => {
             let alerts = stream::iter(dues.chunks(1))
-                .map(|one| async move { presets::alert(tenant, &one[0], &letter(backend, parcel, one).await, now()) });
-            Value::Array(alerts.buffered(AT_ONCE).collect().await)
+                .map(|one| async move { presets::alerts(tenant, &one[0], &letter(backend, parcel, one).await, now()) });
+            Value::Array(alerts.buffered(AT_ONCE).concat().await)
         }
     };
     Ok(body.to_string())
