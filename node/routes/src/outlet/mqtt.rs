@@ -140,7 +140,12 @@ impl Connection {
         let mut items = batch.waiting().peekable();
         let mut unanswered: BTreeMap<NonZeroU16, u64> = BTreeMap::new();
         let (mut out, mut refused) = (BytesMut::new(), None);
+        let mut acknowledged_at = Instant::now();
         while items.peek().is_some() || !unanswered.is_empty() {
+            // Other packets from the broker restart the timeout of a read, but not this one.
+            if acknowledged_at.elapsed() > ANSWER_DEADLINE * 2 {
+                return Err(away("the broker does not acknowledge in time"));
+            }
             while unanswered.len() < self.window {
                 let Some(item) = items.next() else { break };
                 let id = self.packet_id();
@@ -159,6 +164,7 @@ impl Connection {
                     let Some(number) = unanswered.remove(&packet_id) else {
                         continue;
                     };
+                    acknowledged_at = Instant::now();
                     match outcome {
                         Ok(()) => taken.push(number),
                         Err(failure @ Failure::Refused(_)) => refused = Some(failure),
