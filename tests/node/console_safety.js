@@ -111,6 +111,9 @@ async function longNumbers(page) {
 
   await go(page, 'jobs/new?devices=plant-2', 'New job');
   await page.getByLabel('Operation').selectOption('tags');
+  await page.getByRole('textbox', { name: /^Tags/ }).fill(`{"iccid": ${NUMBERS[1]}}`);
+  await click(page, 'Start');
+  await page.getByText('would be rounded').waitFor();
   await page.getByRole('textbox', { name: /^Tags/ }).fill(`{"iccid": ${ICCID}}`);
   await click(page, 'Start');
   await click(page, 'Start on 1 device');

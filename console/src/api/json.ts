@@ -69,3 +69,16 @@ export function isEqual(a: Json | undefined, b: Json | undefined): boolean {
   if (!isObject(a) || !isObject(b)) return a === b;
   return Object.keys({ ...a, ...b }).every((name) => isEqual(a[name], b[name]));
 }
+
+/** The server rounds numbers beyond 64 bits in jobs and rules, unlike in twins. Throws if `value` has one. */
+export function refuseRounded(value: unknown): void {
+  if (!JSON.isRawJSON(value)) {
+    if (typeof value === 'object' && value !== null) Object.values(value).forEach(refuseRounded);
+    return;
+  }
+  const text = value.rawJSON;
+  const isExact = /^-?\d+$/.test(text)
+    ? BigInt(text) >= -(2n ** 63n) && BigInt(text) < 2n ** 64n
+    : Number.isFinite(Number(text)) && canonical(text) === canonical(String(Number(text)));
+  if (!isExact) throw new Error(`${text} does not fit into 64 bits and would be rounded. Put it in quotes.`);
+}

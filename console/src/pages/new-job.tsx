@@ -5,7 +5,7 @@ import { useState } from 'react';
 import type { Asked } from '../api/ask';
 import { ask, word } from '../api/ask';
 import { useAsk, useDo, useDraft, useSettled } from '../api/hooks';
-import { parseDocument, parseOrText } from '../api/json';
+import { parseDocument, parseOrText, refuseRounded } from '../api/json';
 import type { Job } from '../api/types';
 import { count, plural } from '../format';
 import { replace, splitList, to, useWord } from '../route';
@@ -91,6 +91,7 @@ export function NewJob() {
 
   // Counts again: the preview may be old, or not finished.
   const review = useDo(async () => {
+    refuseRounded(body);
     const { body: dryRun } = await ask<DryRun>({ ...DRY_RUN, body });
     if (dryRun.addressed === 0) throw new Error('No device matches.');
     setConfirmation({

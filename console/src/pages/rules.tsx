@@ -7,7 +7,7 @@ import type { Asked } from '../api/ask';
 import { ask, part, Problem, word } from '../api/ask';
 import { countDevices } from '../api/counts';
 import { useAsk, useDo, useSettled } from '../api/hooks';
-import { isObject, parseDocument } from '../api/json';
+import { isObject, parseDocument, refuseRounded } from '../api/json';
 import type { Page, Rule, Trial, Unevaluated } from '../api/types';
 import { moment, plural, short } from '../format';
 import { replace, to, useWord } from '../route';
@@ -170,6 +170,7 @@ function Editor({ name, rule, etag, again }: EditorProps) {
     else replace(ruleLink(called));
   };
   const save = useDo(async () => {
+    refuseRounded(given.rule);
     const warning = await impact(given.rule ?? {});
     if (warning) setConfirmation({ label, text: warning, work: write });
     else await write();
