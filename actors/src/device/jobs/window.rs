@@ -92,7 +92,7 @@ impl Window {
     /// When the window that opened last closes.
     pub(in crate::device) fn closes_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
         let here = jiff::Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
-        let here = here.to_zoned(zone.rules());
+        let here = here.to_zoned_datetime(zone.rules());
         let opened = self.opens.find_previous_occurrence(&here, true).ok()?;
         let opened = Timestamp(u64::try_from(opened.timestamp().as_second()).ok()? * 1000);
         Some(opened.plus_millis(u64::from(self.lasts_secs) * 1000))
@@ -102,7 +102,7 @@ impl Window {
     pub(in crate::device) fn opens_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
         let here = i64::try_from(now.0).ok();
         let here = here.and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
-        let Some(here) = here.map(|utc| utc.to_zoned(zone.rules())) else {
+        let Some(here) = here.map(|utc| utc.to_zoned_datetime(zone.rules())) else {
             return Some(NEVER);
         };
         let last = self.opens.find_previous_occurrence(&here, true);
