@@ -72,7 +72,10 @@ impl RefreshCursor {
         for rule in &request.rules {
             let dues = page.devices.iter().filter_map(|device| {
                 let open = device.alarms.iter().find(|open| open.rule == rule.name)?;
-                let at = open.alarm.raised_at.filter(|at| at.plus_millis(AGE_MIN_MS) <= now)?;
+                // `raised_at` may be an event time; steps have the server's time.
+                let raised = open.alarm.steps.iter().rfind(|step| step.change == Change::Raised);
+                let at = raised.map(|step| step.at).or(open.alarm.raised_at);
+                let at = at.filter(|at| at.plus_millis(AGE_MIN_MS) <= now)?;
                 let key: (DeviceId, Box<str>) = (device.device.clone(), rule.name.as_str().into());
                 if open.alarm.shadow || request.pending.contains(&key) {
                     return None;
