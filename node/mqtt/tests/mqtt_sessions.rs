@@ -85,6 +85,26 @@ fn acknowledged_telemetry_is_stored() {
     });
 }
 
+#[test]
+fn azure_property_bags_carry_the_device_time() {
+    with_gateway(Limits::default(), |bench| async move {
+        let mut old = Client3::connected(&bench, "old").await;
+        for (bag, time, properties) in [
+            ("%24.ctime=1970-01-01T00%3A00%3A01Z", Some(1_000), 0),
+            ("iothub-creation-time-utc=1970-01-01T00%3A00%3A02.5", Some(2_500), 1),
+            ("%24.ctime=noon", None, 1),
+        ] {
+            let id = 1 + bench.fake.rows("old").len() as u16;
+            old.publish(id, &format!("devices/old/messages/events/{bag}"), "1")
+                .await;
+            assert_eq!(old.puback().await, id);
+            let row = bench.fake.rows("old").pop().unwrap().telemetry;
+            let found = (row.device_time.map(|at| at.0), row.properties.len());
+            assert_eq!(found, (time, properties), "{bag}");
+        }
+    });
+}
+
 /// What the device says about a message is kept with it, in order.
 #[test]
 fn properties_travel_with_telemetry() {
