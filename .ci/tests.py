@@ -29,6 +29,7 @@ PORTS = range(20_000, 32_000)
 # browser: nothing else runs meanwhile.
 ALONE = (
     "tests::client_console",
+    "tests::operator_limits",
     "tests::fault_overload::a_storm_of_connects_spares_the_connected",
     "tests::fault_overload::overload_costs_neither_goodput_nor_leaders_nor_memory",
 )

@@ -5,11 +5,8 @@ use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
 use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
-use crate::catalog::definitions::DefinitionRefusal;
+use crate::catalog::definitions::{DefinitionRefusal, LEVEL_1_BYTES_MAX};
 use crate::catalog::{CatalogCommand, Definition, DefinitionChange};
-
-/// Nodes of level 1 skip a longer text when they apply it.
-const LEVEL_1_BYTES_MAX: usize = 1 << 20;
 
 /// What came of a [`DefinitionChange`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,6 +8,7 @@ use actors::id::{ImageId, NodeId, TenantId};
 use actors::time::Timestamp;
 use serde_json::{json, Value};
 
+use super::definitions::LEVEL_1_BYTES_MAX;
 use super::enrollment::EnrollmentGroup;
 use super::{
     Access, AccessChange, AccessPolicy, Catalog, CatalogApply, CatalogCommand, DefinitionKey, JobChange, JobKey,
@@ -157,7 +158,10 @@ impl Subject {
             }))),
             Self::Definition(at) => json!(of.definitions.get(at).map(|definition| json!({
                 "revision": definition.revision,
-                "asked": serde_json::from_str::<Value>(&definition.text).unwrap_or_default(),
+                "asked": match definition.text.len() {
+                    bytes if bytes > LEVEL_1_BYTES_MAX => json!({ "bytes": bytes }),
+                    _ => serde_json::from_str::<Value>(&definition.text).unwrap_or_default(),
+                },
             }))),
             Self::Nothing => Value::Null,
         }

@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::rows;
 use crate::raft::machine::{GroupShared, Rows};
 
+/// Nodes of level 1 skip a longer text when they apply it.
+pub const LEVEL_1_BYTES_MAX: usize = 1 << 20;
+
 /// Order is the stored format: append only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DefinitionKind {
@@ -158,8 +161,11 @@ impl Definitions {
         };
         // Members of an object may come in any order.
         let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
-        let is_same = |known: &str| known == text || json(known).is_some_and(|known| Some(known) == json(text));
-        self.get(at).filter(|known| is_same(&known.text))
+        // Tables are stored in one canonical form, and are too large to parse here.
+        let is_equivalent =
+            |known| at.1 != DefinitionKind::Table && json(known).is_some_and(|known| Some(known) == json(text));
+        let is_same = |known| known == text.as_str() || is_equivalent(known);
+        self.get(at).filter(|known| is_same(known.text.as_str()))
     }
 
     /// Says what has to be written; `None`: the change was refused.

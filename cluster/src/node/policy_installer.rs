@@ -31,6 +31,7 @@ impl PolicyInstaller {
         let (mut definitions, mut state) = (self.definitions.clone(), self.freshness.state_changes());
         let mut level = self.level.clone();
         loop {
+            self.parse_large_tables().await?;
             self.install();
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
@@ -41,6 +42,25 @@ impl PolicyInstaller {
                 changed = state.changed() => changed?,
             }
         }
+    }
+
+    /// On another thread: this one also runs Raft and the peers' heartbeats.
+    async fn parse_large_tables(&self) -> Result<(), TaskError> {
+        let definitions = self.definitions.borrow().clone();
+        let mut library = {
+            let library = self.library.lock().unwrap_or_else(PoisonError::into_inner);
+            if !library.lacks_large_table(&definitions) {
+                return Ok(());
+            }
+            library.clone()
+        };
+        let parsed = tokio::task::spawn_blocking(move || {
+            library.read_tables(&definitions);
+            library
+        });
+        let parsed = parsed.await?;
+        *self.library.lock().unwrap_or_else(PoisonError::into_inner) = parsed;
+        Ok(())
     }
 
     /// The version that this node has applied; it is installed a moment later.

@@ -27,17 +27,33 @@ const TICK: Duration = Duration::from_millis(500);
 /// Devices of a page, and of those how many are told at once.
 const DEVICES_MAX: u32 = 1_000;
 const DEVICES_AT_ONCE: usize = 32;
+const LARGE_TABLE_BYTES: usize = 64 << 10;
 
 type Read<T> = BTreeMap<DefinitionKey, (u64, Option<Arc<T>>)>;
 
 /// Definitions that were read, so that each is read once.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Library {
     rules: Read<Rule>,
     tables: Read<Table>,
 }
 
 impl Library {
+    /// Whether [`Self::read_tables`] would keep its thread busy for more than a few milliseconds.
+    pub fn lacks_large_table(&self, all: &Definitions) -> bool {
+        let mut tables = all.all(DefinitionKind::Table);
+        tables.any(|(at, table)| {
+            let known = self.tables.get(at).map(|(revision, _)| *revision);
+            table.text.len() > LARGE_TABLE_BYTES && known != Some(table.revision)
+        })
+    }
+
+    pub fn read_tables(&mut self, all: &Definitions) {
+        keep(&mut self.tables, all, DefinitionKind::Table, |_, _, text, _| {
+            Table::read(text).map(Some)
+        });
+    }
+
     /// What cannot be read was written by another version, and is passed over.
     pub fn read(&mut self, all: &Definitions) -> Book {
         keep(
@@ -52,9 +68,7 @@ impl Library {
                 }))
             },
         );
-        keep(&mut self.tables, all, DefinitionKind::Table, |_, _, text, _| {
-            Table::read(text).map(Some)
-        });
+        self.read_tables(all);
         // Other definitions change as well.
         let revisions = self.rules.values().map(|known| known.0);
         let revisions = revisions.chain(self.tables.values().map(|known| known.0));

@@ -226,9 +226,16 @@ pub async fn put_table(
     payload: web::Payload,
 ) -> Result<HttpResponse, Problem> {
     let body = super::large_body::table(&context, payload).await?;
-    let text = body.json::<Value>(&[JSON])?.to_string();
-    let table = Table::check_bytes(text.len()).and_then(|()| Table::read(&text).map(drop));
-    table.map_err(|reason| Problem::new(Kind::InvalidBody, reason))?;
+    let checked = web::block(move || {
+        let text = body.json::<Value>(&[JSON])?.to_string();
+        let table = Table::check_bytes(text.len()).and_then(|()| Table::read(&text).map(drop));
+        table
+            .map(|()| text)
+            .map_err(|reason| Problem::new(Kind::InvalidBody, reason))
+    });
+    let text = checked
+        .await
+        .map_err(|error| Problem::new(Kind::Internal, error.to_string()))??;
     let name = name.into_inner();
     check_name(&name)?;
     let definition = define(&context, (DefinitionKind::Table, name.clone()), text, None).await?;

@@ -148,7 +148,10 @@ impl Run {
         let job = self.job()?;
         let client = client(&self.target)?.with_deadline(DEADLINE);
         if self.dry_run {
-            let found = send(&client, Method::POST, &format!("{PATH}?dry_run=true"), Some(job)).await?;
+            // The node reads every device that the job addresses.
+            let path = format!("{PATH}?dry_run=true&timeout_ms=60000");
+            let client = client.with_deadline(std::time::Duration::from_secs(65));
+            let found = send(&client, Method::POST, &path, Some(job)).await?;
             shown::rehearsal(output, &found);
             return Ok(Exit::Success as u8);
         }
