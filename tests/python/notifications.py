@@ -70,7 +70,7 @@ class Receiver:
 
 def secret_file(name: str, text: str) -> Path:
     """Writes one."""
-    path = DIRECTORY / name
+    path = DIRECTORY / f"destination-{name}.secret"
     path.write_text(text + "\n", encoding="utf-8")
     return path
 

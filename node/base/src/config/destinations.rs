@@ -315,7 +315,11 @@ impl One<'_, '_> {
         let token = bytes.and_then(|bytes| {
             private?;
             let text = text::decode(&bytes).map_err(|error| format!("{}: it {error}", file.display()))?;
-            let token = text::trim_token(&text);
+            let token = match field {
+                // `trim_token` would remove the scheme of `Bearer TOKEN`.
+                "header_files" => text.trim(),
+                _ => text::trim_token(&text),
+            };
             match (1..=SECRET_BYTES_MAX).contains(&token.len()) {
                 true => Ok(Secret(token.as_bytes().to_vec())),
                 false => Err(format!(
