@@ -158,6 +158,14 @@ fn one_time_in_the_future_does_not_make_a_backlog_late() {
 }
 
 #[test]
+fn a_clock_that_drifts_past_early_loses_no_reading() {
+    let mut story = Story::of("hot", json!({ "time": "device", "raise": "body.t > 80" }));
+    let now = (START - DAY_BEFORE) / SEC;
+    story.send_each(&[(now + 290, 95.0), (now + 310, 20.0)]);
+    assert_eq!((story.alarm(), story.late()), (None, 0));
+}
+
+#[test]
 fn a_long_late_keeps_bounded_state_and_loses_nothing() {
     for mut rule in [
         json!({ "window": { "tumbling": "1s" }, "raise": "max(body.t) > 80" }),

@@ -87,11 +87,10 @@ impl Judge<'_> {
         }
         let mut head = self.current_head(rule);
         head.untimely.early = head.untimely.early.saturating_add(time.is_early.into());
-        // One wrong timestamp in a backlog must not move the watermark to the present, which would make the rest late.
+        // An early reading gets the device's estimated clock. The time of storing would make the rest of a backlog late,
+        // and would itself be late if the device's clock is ahead.
         let at = match head.newest.zip(head.heard_at).filter(|_| time.is_early) {
-            Some((newest, heard_at)) => time
-                .at
-                .min(newest.plus_millis(self.steps.passed_ms(heard_at, self.now))),
+            Some((newest, heard_at)) => newest.plus_millis(self.steps.passed_ms(heard_at, self.now)),
             None => time.at,
         };
         Some((head, at))
