@@ -524,7 +524,7 @@ fn replacing_a_node_under_load_leaves_one_backup_without_a_gap() {
     let depot = tempfile::tempdir().unwrap();
     let place = depot.path().to_str().unwrap();
     let variables = [("HOLDFAST_BACKUP_DEPOT", place), ("HOLDFAST_BACKUP_INTERVAL", "1s")];
-    let cluster = Cluster::up_with_options(3, &["--shards", "4"], &variables);
+    let cluster = Cluster::up_with_spare_ports((3, 1), &["--shards", "4"], &variables);
     backed_up(&cluster);
     let http = cluster.http(2);
     let name = http.get("/api/v1/backups").json()["name"].clone();

@@ -141,6 +141,14 @@ impl Cluster {
     /// # Panics
     /// As [`Self::up`].
     pub fn up_with_options(nodes: u16, options: &[&str], env: &[(&str, &str)]) -> Self {
+        Self::up_with_spare_ports((nodes, 0), options, env)
+    }
+
+    /// Also reserves the ports of `spare` nodes that the test adds later.
+    ///
+    /// # Panics
+    /// As [`Self::up`].
+    pub fn up_with_spare_ports((nodes, spare): (u16, u16), options: &[&str], env: &[(&str, &str)]) -> Self {
         let mut said = String::new();
         // Another program may take a port between the look and the start.
         for _ in 0..5 {
@@ -150,7 +158,7 @@ impl Cluster {
                     .tempdir()
                     .expect("a temporary directory"),
             };
-            let base = free_ports(nodes * 10);
+            let base = free_ports((nodes + spare) * 10);
             let up = Command::new(binary())
                 .args(["cluster", "up", "--detach", "--nodes", &nodes.to_string()])
                 .args(options)
