@@ -51,7 +51,7 @@ async function jobForm(page) {
   assert.deepEqual(items.map(({ id }) => id), ['lab-1', 'lab-2']);
   const byButton = await newestJob();
   const PATH = `${path.dirname(process.env.HOLDFAST_BIN)}:${process.env.PATH}`;
-  execFileSync('bash', ['-c', command], { env: { PATH, HOLDFAST_URL: base(), HOLDFAST_TOKEN: cluster.token } });
+  execFileSync('bash', ['--norc', '-c', command], { env: { PATH, HOLDFAST_URL: base(), HOLDFAST_TOKEN: cluster.token } });
   const byCommand = await newestJob();
   const plan = (job) => [job.name, job.where, job.do, job.next, job.stop, job.waves.map(({ share, min }) => [share, min])];
   assert.notEqual(byCommand.id, byButton.id);
@@ -72,8 +72,9 @@ async function jobControls(page) {
   await click(dialog(page), 'Cancel');
   assert.equal((await newestJob()).id, job.id);
 
-  const missed = await api('POST', 'jobs', { name: 'missed', devices: ['plant-1'], until: '3s', do: { method: { name: 'reboot' } } });
-  await go(page, `jobs/${missed.id}`, 'missed');
+  // A disabled device refuses the call.
+  const refused = await api('POST', 'jobs', { name: 'refused', devices: ['lab-1'], do: { method: { name: 'reboot' } } });
+  await go(page, `jobs/${refused.id}`, 'refused');
   await page.locator('.badge.bad', { hasText: 'ended, 1 not done' }).waitFor();
 }
 

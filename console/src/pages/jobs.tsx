@@ -79,8 +79,9 @@ export function JobView({ id }: { id: string }) {
   const { body: job, problem, again } = useAsk<Job>({ path }, 2_000);
   const steer = (what: string) => ask({ method: 'POST', path: `${path}/${what}` }).then(again);
   const states = [...AGAIN].filter((each) => job?.counts[each] && (!state || state === each));
-  const retried = plural(states.reduce((sum, each) => sum + (job?.counts[each] ?? 0), 0), 'device');
-  const unfinished = plural(job?.open ?? 0, 'device');
+  const devicesIn = (states: string[]) => plural(states.reduce((sum, each) => sum + (job?.counts[each] ?? 0), 0), 'device');
+  const retried = devicesIn(states);
+  const unfinished = devicesIn(['working', 'sent', 'waiting']);
   const retry = async () => {
     const { body } = await ask<Job>({ method: 'POST', path: `${path}/retry`, body: { states } });
     location.hash = to(['jobs', body.id]);
@@ -120,7 +121,7 @@ export function JobView({ id }: { id: string }) {
                 </Action>
               )}
               {job.state === 'held' && (
-                <Action work={() => steer('advance')} sure={`The next wave opens now, although its conditions are not met. Waiting: ${plural(job.counts.waiting ?? 0, 'device')}.`}>
+                <Action work={() => steer('advance')} sure={`The next wave opens now, although its conditions are not met. Waiting: ${devicesIn(['waiting'])}.`}>
                   Open the next wave
                 </Action>
               )}

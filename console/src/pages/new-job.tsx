@@ -5,7 +5,7 @@ import { useState } from 'react';
 import type { Asked } from '../api/ask';
 import { ask, word } from '../api/ask';
 import { useAsk, useDo, useDraft, useSettled } from '../api/hooks';
-import { parseDocument, parseOrText, refuseRounded } from '../api/json';
+import { parseOrText, refuseRounded } from '../api/json';
 import type { Job } from '../api/types';
 import { count, plural } from '../format';
 import { replace, splitList, to, useWord } from '../route';
@@ -33,6 +33,8 @@ const CANARY_LABEL = 'Start with 1 % of the devices (at least 10), and stop if m
 
 const PATH = '/api/v1/jobs';
 const DRY_RUN = { method: 'POST', path: PATH, query: { dry_run: true, timeout_ms: 14_000 } } as const;
+/** The devices do not depend on the operation, so the preview is a dry run of a placeholder. */
+const PREVIEW = { name: 'preview', do: { tags: { preview: true } } };
 const IDS_SHOWN = 10;
 
 interface DryRun {
@@ -81,13 +83,12 @@ export function NewJob() {
   // An empty filter selects nothing; all devices are `TRUE`.
   const hasTarget = devices.length > 0 || where !== '';
   const isComplete = hasTarget && (!field || text.trim() !== '');
-  const definition = { ...(devices.length > 0 ? { devices } : where && { where }), do: work(operation, text), ...(hasCanary && CANARY) };
-  const body = { name: name.trim() || label, ...definition };
+  const target = devices.length > 0 ? { devices } : where ? { where } : {};
+  const body = { name: name.trim() || label, ...target, do: work(operation, text), ...(hasCanary && CANARY) };
   const asked: Asked = { method: 'POST', path: PATH, body };
 
-  const previewed = JSON.stringify({ name: label, ...definition });
-  const isSettled = useSettled(previewed) === previewed;
-  const preview = useAsk<DryRun>(isComplete && isSettled ? { ...DRY_RUN, body: parseDocument(previewed) } : null);
+  const isSettled = useSettled(where) === where;
+  const preview = useAsk<DryRun>(hasTarget && isSettled ? { ...DRY_RUN, body: { ...PREVIEW, ...target } } : null);
 
   // Counts again: the preview may be old, or not finished.
   const review = useDo(async () => {
