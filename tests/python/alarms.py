@@ -434,6 +434,8 @@ def edited() -> None:
     assert http("POST", path)[0] == 404
     step = alarms("state=cleared&severity=critical")[0]["steps"][-1]
     assert (step["change"], step["by"], step["note"]) == ("cleared", "config", "sensor replaced"), step
+    audit = f"/api/v1/audit?device={devices[0]}"
+    eventually("it is audited", lambda: '"change": "cleared"' in json.dumps(http("GET", audit)[1]))
     expected = {"raised": len(devices) + 1, "cleared": len(devices)}
     eventually("every alarm has its all-clear", lambda: Counter(notice["change"] for notice in hook.read()) == expected)
 
