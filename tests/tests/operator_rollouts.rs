@@ -94,7 +94,7 @@ fn the_reference_device_updates_sleeps_and_rolls_back() {
         let installed = std::fs::read_to_string(cluster.dir().join(id).join("firmware.bin"));
         assert_eq!(installed.unwrap(), IMAGE);
     }
-    assert_eq!(twin(&http, "faulty")["desired"], json!({}));
+    assert_eq!(twin(&http, "faulty")["desired"], json!({ "firmware": {} }));
 }
 
 #[test]
@@ -130,7 +130,10 @@ fn a_stop_withdraws_orders_and_revokes_the_link() {
         eventually_true("the stop is accepted", PATIENCE, || steer(&http, id, "stop") == 200);
         await_job(&http, id, |job| job["counts"]["cancelled"] == 1);
     }
-    assert_eq!(twin(&http, "pump")["desired"], interval);
+    assert_eq!(
+        twin(&http, "pump")["desired"],
+        json!({ "firmware": {}, "interval": 30 })
+    );
     http.get(&link).expect(403);
     http.send("DELETE", &image, &[], "").expect(204);
     post(&http, &format!("jobs/{}/retry", jobs[0]), &json!({}), 404);
@@ -223,7 +226,7 @@ fn the_failure_threshold_stops_a_job_while_a_shard_is_unavailable() {
     dead.iter().for_each(|node| cluster.kill(*node));
     let _device = reference_device(&cluster, &failing, &["--self-test", "false"]);
     eventually_true("the offline device's order is withdrawn", PATIENCE, || {
-        twin(&http, &offline)["desired"] == json!({})
+        twin(&http, &offline)["desired"] == json!({ "firmware": {} })
     });
     eventually("the job explains its missing counts", PATIENCE, || {
         let answer = http

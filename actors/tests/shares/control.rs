@@ -6,6 +6,7 @@ const OTHER: JobId = JobId(8);
 const OLD: &str = r#"{"firmware":{"version":"2.4.0","state":"idle"}}"#;
 const NEW: &str = r#"{"firmware":{"version":"2.4.1","state":"idle"}}"#;
 const INSTALLING: &str = r#"{"firmware":{"state":"installing"}}"#;
+const WITHDRAWN: &str = r#"{"firmware":{}}"#;
 const TEND: Command = Command::Share(ShareAsk::Tend);
 
 impl Story {
@@ -31,7 +32,7 @@ impl Story {
     }
 
     fn has_order(&self) -> bool {
-        self.desired() != "{}" || !self.state.messages().queue.is_empty()
+        !["{}", WITHDRAWN].contains(&self.desired()) || !self.state.messages().queue.is_empty()
     }
 
     fn result_of(&mut self, report: &str) -> String {
@@ -117,7 +118,7 @@ fn an_order_is_withdrawn_when_the_window_closes_and_issued_in_the_next() {
     });
     assert_eq!(story.state.due().shares, Some(Timestamp(2 * HOUR_MS)));
     story.pass(HOUR_MS);
-    assert_eq!((story.is().as_str(), story.desired()), ("waiting/window", "{}"));
+    assert_eq!((story.is().as_str(), story.desired()), ("waiting/window", WITHDRAWN));
     story.now = Timestamp(25 * HOUR_MS);
     assert_eq!(story.share(TEND), "waiting/turn", "the rate applies again");
     story.tend();

@@ -2,7 +2,7 @@
 //! `shares.rs` decides when.
 
 use super::settings::{insert, overlap};
-use super::shares::Scratch;
+use super::shares::{text, Scratch};
 use crate::device::document::{parse_object, Json, Object};
 use crate::device::jobs::{at, leaves, JobId, PatchUndo, ReplacedValue, Share, Why, Work};
 use crate::device::{Command, Event, Origin, Section, SectionWrite, WriteMode};
@@ -24,10 +24,13 @@ impl Scratch<'_> {
         let id = job.to_string();
         match work {
             Work::Firmware { .. } => {
-                let desired = self.document(Section::Desired);
-                let owner = at(&desired, &["firmware".to_owned(), "job".to_owned()]);
-                if owner.is_some_and(|owner| owner.to_string() == format!("\"{id}\"")) {
-                    self.patch_desired(Object::from([("firmware".to_owned(), Json::Null)]));
+                let Some(Json::Object(order)) = self.document(Section::Desired).remove("firmware") else {
+                    return;
+                };
+                // The empty object stays, for devices that expect `firmware` once they have seen it.
+                if order.get("job").and_then(text) == Some(id) {
+                    let members = order.into_keys().map(|name| (name, Json::Null)).collect();
+                    self.patch_desired(Object::from([("firmware".to_owned(), Json::Object(members))]));
                 }
             }
             Work::Message { .. } => {
