@@ -104,6 +104,24 @@ def dead_letters() -> None:
 
     eventually("one is delivered and one stays", lambda: left() == [(ids["bad3"], False)])
     assert hook.of("pump") == ["a", "b", "c", "bad2"], hook.events
+
+    down = Hook()
+    down.away()
+    pager(down, "down")
+    put("all", {"feed": "telemetry", "to": "down"})
+
+    def replay_fails() -> bool:
+        # Repeated, because the first replay may still go to the former destination.
+        http("POST", f"{LETTERS}/replay")
+        return "failed to replay dead letters" in (status("last_error") or "")
+
+    eventually("a waiting replay shows its error", replay_fails)
+    assert http("DELETE", LETTERS)[0] == 200
+    eventually("the purge clears the error", lambda: status("state") == "ok")
+    put("all", {"feed": "telemetry", "to": "pager"})
+    for body in (b'"bad3"', b'"e"'):
+        send("pump", body)
+    eventually("the list has a record again", lambda: status("dead_letters") == 1)
     eventually("it is audited", lambda: "dead-letters/replay" in json.dumps(http("GET", "/api/v1/audit")[1]))
     assert http("DELETE", "/api/v1/routes/all")[0] == 204
     put("all", {"feed": "telemetry", "to": "pager"})

@@ -295,10 +295,14 @@ impl Courier {
     }
 
     fn start_replay(&mut self) {
-        if self.replay.as_ref().is_none_or(JoinHandle::is_finished) {
-            let shards = self.route.replays.borrow_mut().remove(&self.route.key());
-            self.replay =
-                shards.map(|shards| tokio::task::spawn_local(dead_letters::replay(self.route.clone(), shards)));
+        let pending = self.route.replays.borrow().get(&self.route.key()).cloned();
+        let pending = pending.unwrap_or_default();
+        for shard in self.tasks.keys().filter(|shard| !pending.contains(shard)) {
+            dead_letters::set_replay_error(&self.route, *shard, None);
+        }
+        if !pending.is_empty() && self.replay.as_ref().is_none_or(JoinHandle::is_finished) {
+            let replay = dead_letters::replay(self.route.clone(), pending);
+            self.replay = Some(tokio::task::spawn_local(replay));
         }
     }
 

@@ -35,6 +35,8 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while no route is defined.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Prefix of a route's last error when a replay, not regular delivery, failed.
+const REPLAY_ERROR: &str = "failed to replay dead letters";
 /// Dead letters that a replay reads at once.
 const REPLAY_PAGE: u32 = 32;
 
@@ -135,12 +137,24 @@ async fn replay_shard(route: &Route, shard: ShardId) -> Result<(), CallError> {
                 },
                 Err(Failure::Away(reason, retry_after)) => {
                     route.failed(&turn, &reason, retry_after);
+                    set_replay_error(route, shard, Some(&reason));
                     return Ok(());
                 }
             };
             commit(&*route.backend, shard, route.key(), change).await?;
         }
     }
+}
+
+/// Shows why a replay waits as the route's last error, or clears that. An error of regular delivery stays.
+pub fn set_replay_error(route: &Route, shard: ShardId, reason: Option<&str>) {
+    let error = reason.map(|reason| shortened(format!("{REPLAY_ERROR}: {reason}")));
+    route.change(shard, |place| {
+        let current = place.told.error.as_deref();
+        if current.is_none_or(|current| current.starts_with(REPLAY_ERROR)) && place.told.error != error {
+            (place.told.error, place.is_changed) = (error, true);
+        }
+    });
 }
 
 fn batch_of(route: &Route, shard: ShardId, letter: &DeadLetter) -> Option<Batch> {
