@@ -78,7 +78,11 @@ async fn offset_at(client: &Client, topic: Option<Topic>, partition: i32, time: 
     let (from, bytes_max) = match time {
         LATEST => (FeedFrom::End, 0),
         EARLIEST => (FeedFrom::Oldest, 0),
-        time => (FeedFrom::Time(Timestamp(u64::try_from(time).unwrap_or(0))), 1),
+        time => match u64::try_from(time) {
+            Ok(time) => (FeedFrom::Time(Timestamp(time)), 1),
+            // Such as -3 (MAX_TIMESTAMP), which needs version 7 of the request.
+            Err(_) => return (Code::UnsupportedVersion, -1, -1),
+        },
     };
     let query = FeedQuery {
         shard,
