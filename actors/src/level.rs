@@ -68,6 +68,8 @@ impl Level {
     pub const ERASURES: Self = Self(2);
     /// Persistent MQTT sessions of back ends have an owner and an expiry.
     pub const CONSUMER_SESSIONS: Self = Self(2);
+    /// The coordinator of a Kafka group is asked for members before the group is reset or deleted over HTTP.
+    pub const ACTIVE_GROUP_CHECK: Self = Self(2);
     /// The consumer groups of routes do not count against the limit of consumers' groups.
     pub const ROUTE_GROUP_SLOTS: Self = Self(2);
     /// Rules send reminders, and webhooks of rules and routes have templates.

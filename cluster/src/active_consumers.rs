@@ -50,6 +50,13 @@ impl ActiveConsumers {
         self.lock().consumers.values().cloned().collect()
     }
 
+    /// Whether the group has Kafka members. Only its coordinator knows.
+    pub fn has_members(&self, group: &FeedGroupKey) -> bool {
+        let entries = self.lock();
+        let mut consumers = entries.consumers.values();
+        consumers.any(|(key, position)| key == group && matches!(position, ConsumerPosition::Subscribed(_)))
+    }
+
     fn lock(&self) -> MutexGuard<'_, Entries> {
         self.0.lock().expect("no holder of this lock panics")
     }

@@ -17,6 +17,7 @@ use super::client_consumers::{
 
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 const INVALID_GROUP_ID: i16 = 24;
+const UNSUPPORTED_VERSION: i16 = 35;
 const MQTT_SESSION_TAKEN_OVER: u8 = 0x8e;
 const MQTT_QUOTA_EXCEEDED: u8 = 0x97;
 const SESSION_EXPIRY_PROPERTY: u8 = 0x11;
@@ -199,6 +200,32 @@ fn a_route_can_be_created_when_consumers_have_used_all_groups() {
     let created = admin.send("PUT", "/api/v1/routes/all", &[], route);
     assert!(created.status < 300, "{}", created.json());
     admin.get("/api/v1/groups/route%2Fall").expect(200);
+
+    // Offsets in a topic that the route does not read would show as lag for ever.
+    let reset = |body: &str| admin.send("POST", "/api/v1/groups/route%2Fall/cursors", &[], body.to_owned());
+    let refused = reset(r#"{"to":"end","topics":["changes"]}"#).problem(400).to_string();
+    assert!(refused.contains("does not read the topic changes"), "{refused}");
+    reset(r#"{"to":"end","topics":["telemetry"]}"#).expect(200);
+}
+
+#[test]
+fn a_group_with_kafka_members_is_neither_reset_nor_deleted() {
+    let cluster = cluster(1);
+    let (admin, node) = (cluster.http(1), cluster.node(1));
+    (0..3).for_each(|number| send(&admin, number.to_string()));
+    let mut client = kafka(&node, &cluster.file().token).unwrap();
+    let (generation, member) = client.join("billing").unwrap();
+    assert_eq!(client.commit("billing", (generation, &member), 3), 0);
+    let reset = || admin.send("POST", "/api/v1/groups/billing/cursors", &[], r#"{"to":"oldest"}"#);
+    let delete = || admin.send("DELETE", "/api/v1/groups/billing", &[], "");
+    assert!(reset().problem(409).to_string().contains("active Kafka members"));
+    delete().problem(409);
+    assert_eq!(client.committed("billing"), 3);
+
+    assert_eq!(client.leave("billing", &member), 0);
+    eventually("the empty group is reset", || (reset().status == 200).then_some(()));
+    assert_eq!(client.committed("billing"), 0);
+    delete().expect(204);
 }
 
 #[test]
@@ -208,6 +235,8 @@ fn offsets_beyond_the_end_and_dot_names_are_rejected() {
     (0..3).for_each(|number| send(&admin, number.to_string()));
     let mut client = kafka(&node, &cluster.file().token).unwrap();
     assert_eq!(client.commit("billing", NO_MEMBER, 3), 0);
+    assert_eq!([-2, -1].map(|time| client.offset_at(time)), [(0, 0), (0, 3)]);
+    assert_eq!(client.offset_at(-3), (UNSUPPORTED_VERSION, -1));
     for offset in [4, i64::MAX] {
         assert_eq!(client.commit("billing", NO_MEMBER, offset), OFFSET_OUT_OF_RANGE);
     }

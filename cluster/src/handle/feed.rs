@@ -11,7 +11,7 @@ use crate::api::{Doors, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPart,
 use crate::feed::WAIT_MAX;
 use crate::fitness::Reason;
 use crate::requests::consumer_sessions::{CommitSession, ReadSessionOwner};
-use crate::requests::feed::{ListGroups, MoveGroup, ReadFeed};
+use crate::requests::feed::{CheckGroupInactive, ListGroups, MoveGroup, ReadFeed};
 use crate::requests::node::TellDoors;
 use crate::requests::protocol::Refused;
 use crate::shard::live::tells;
@@ -85,6 +85,20 @@ impl Cluster {
         };
         let told = self.running.asking.leader(shard, ask, deadline).await?;
         Ok(told.0.into_iter().next().map(|(_, group)| group))
+    }
+
+    /// Needs [`actors::level::Level::ACTIVE_GROUP_CHECK`].
+    ///
+    /// # Errors
+    /// As [`Self::feed_group`]. `Refused`: the group has Kafka members.
+    pub async fn check_group_inactive(
+        &self,
+        group: FeedGroupKey,
+        deadline: Duration,
+    ) -> Result<Result<(), Refused>, CallError> {
+        let shard = self.shard_of_group(&group);
+        let request = CheckGroupInactive { shard, group };
+        self.running.asking.leader(shard, request, deadline).await
     }
 
     /// Commits the offsets of a session. Needs [`actors::level::Level::CONSUMER_SESSIONS`].

@@ -93,6 +93,29 @@ impl Request for MoveGroup {
     }
 }
 
+/// Refused while the group has Kafka members, whose next commit would undo a reset or a deletion.
+/// From [`Level::ACTIVE_GROUP_CHECK`] on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CheckGroupInactive {
+    pub shard: ShardId,
+    pub group: FeedGroupKey,
+}
+
+impl Request for CheckGroupInactive {
+    type Answer = Result<(), Refused>;
+
+    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+        let handle = service.led(self.shard)?;
+        barrier(&handle).await?;
+        if service.active_consumers.has_members(&self.group) {
+            let reason = "the group has active Kafka members, whose next commit would undo the change; stop them \
+                          first. A member that crashed is removed after its session.timeout.ms";
+            return Ok(Err(Refused(reason.to_owned())));
+        }
+        Ok(Ok(()))
+    }
+}
+
 /// Returns whether the shard accepted the committed change.
 pub(super) async fn propose(replica: &Group, change: &FeedChange) -> Result<bool, CallError> {
     let shard = replica.shard;

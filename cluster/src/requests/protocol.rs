@@ -21,7 +21,7 @@ use super::delivery_errors::{DeliveryErrors, ListDeliveryErrors, SetDeliveryErro
 use super::devices::{
     CountDevices, Feedback, FindDevices, HandOver, ListDevices, Live, Messages, ReadReceipt, Telemetry,
 };
-use super::feed::{GroupsTold, ListGroups, MoveGroup, ReadFeed};
+use super::feed::{CheckGroupInactive, GroupsTold, ListGroups, MoveGroup, ReadFeed};
 use super::groups::SumGroups;
 use super::images::{HeldImages, ImagePiece, ReadImage};
 use super::jobs::{DriverReport, ListShares, LowestPlaces, Places, TallyForDriver, TallyJobs};
@@ -119,6 +119,7 @@ requests! {
     ReachableLeaders,
     CommitSession,
     ReadSessionOwner,
+    CheckGroupInactive,
 }
 
 one_of! {

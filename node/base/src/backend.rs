@@ -200,6 +200,13 @@ pub trait Backend: Send + Sync + 'static {
     ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
         Box::pin(std::future::ready(Ok(Ok(()))))
     }
+    fn check_group_inactive(
+        &self,
+        _group: FeedGroupKey,
+        _deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+        Box::pin(std::future::ready(Ok(Ok(()))))
+    }
     fn session_owner(
         &self,
         _group: FeedGroupKey,
@@ -364,6 +371,14 @@ impl Backend for KeyWrapping {
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
         Box::pin(self.0.commit_session(group, commit, deadline))
+    }
+
+    fn check_group_inactive(
+        &self,
+        group: FeedGroupKey,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+        Box::pin(self.0.check_group_inactive(group, deadline))
     }
 
     fn session_owner(

@@ -460,6 +460,9 @@ pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Fail
             "there is a group of this id already: `holdfast enrollment get` shows it",
         ),
         404 if path.starts_with("/api/v1/routes") => (Exit::BadInput, "check the name of the route and the id"),
+        404 if path.starts_with("/api/v1/groups") => {
+            (Exit::BadInput, "check the name; `holdfast group list` shows the groups")
+        }
         404 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "check the id; `holdfast job list` shows the jobs"),
         404 if path.starts_with("/api/v1/configurations") => (
             Exit::BadInput,

@@ -20,7 +20,7 @@ pub enum GroupCommand {
     /// Show how far a group has come in each shard
     #[command(after_help = "Example:\n  holdfast group show billing --dir /tmp/hf")]
     Show(One),
-    /// Have a group go on elsewhere; its members should not be running
+    /// Reset a group's offsets, or create a group; stop its Kafka consumers first
     #[command(
         after_help = "Examples:\n  holdfast group reset billing --to oldest --dir /tmp/hf\n  holdfast group reset billing --to 2026-03-01T08:00:00Z --topic telemetry"
     )]
@@ -34,7 +34,7 @@ pub enum GroupCommand {
         #[arg(long, value_enum)]
         topic: Option<Topic>,
     },
-    /// Forget how far a group has come
+    /// Delete a group and its offsets; stop its Kafka consumers first
     #[command(after_help = "Example:\n  holdfast group delete billing --dir /tmp/hf")]
     Delete(One),
 }
@@ -72,7 +72,7 @@ pub async fn run(command: GroupCommand, output: Output) -> Result<(), Failure> {
             one.ask(Method::DELETE, "", None).await?;
             match output {
                 Output::Json => output::json(&json!({ "deleted": one.name })),
-                Output::Table => output::line(&format!("{} is forgotten", one.name)),
+                Output::Table => output::line(&format!("group {} is deleted", one.name)),
             }
             return Ok(());
         }

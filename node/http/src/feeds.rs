@@ -7,6 +7,7 @@ use std::time::Duration;
 use actix_web::{web, HttpResponse};
 use actors::feed::{FeedId, Record, Topic};
 use actors::id::ShardId;
+use actors::level::Level;
 use actors::wire::duration;
 use cluster::api::{
     partition_lag, FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, GROUP_NAME_BYTES_MAX,
@@ -283,21 +284,24 @@ pub struct CursorsGiven {
 
 #[utoipa::path(post, path = "/api/v1/groups/{name}/cursors", tag = "feeds", operation_id = "moveConsumerGroup",
     params(("name" = String, Path, description = "As its members call it")), request_body = CursorsGiven,
-    responses((status = 200, description = "It goes on there; members that read now do so when they next begin", body = GroupView)))]
+    responses((status = 200, description = "The group's new offsets", body = GroupView),
+        (status = 409, description = "The group has active Kafka members, or the tenant has too many groups")))]
 pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
     let given: CursorsGiven = body.object(&[JSON])?;
     let key = key(&context, name.into_inner())?;
     if key.is_dot_segment() {
         return Err(Problem::new(Kind::BadParameter, "a group cannot be named `.` or `..`"));
     }
-    if internal_group::is_reserved(&key.name) {
-        // Operators may reset an internal group. Only its route, subscription or link creates it.
-        let known = context.app.backend.feed_group(key.clone(), context.left());
-        if context.finish(known, Ask::Read).await?.is_none() {
-            let detail = "the name is reserved for routes, MQTT subscriptions and Event Hubs readers, and none uses it";
-            return Err(Problem::new(Kind::GroupNotFound, detail));
-        }
+    let known = context.app.backend.feed_group(key.clone(), context.left());
+    let known = context.finish(known, Ask::Read).await?;
+    // Operators may reset an internal group. Only its route, subscription or link creates it, or adds a topic to it.
+    let is_internal = internal_group::is_reserved(&key.name);
+    if is_internal && known.is_none() {
+        let detail = "the name is reserved for routes, MQTT subscriptions and Event Hubs readers, and none uses it";
+        return Err(Problem::new(Kind::GroupNotFound, detail));
     }
+    let known = known.unwrap_or_default();
+    let reads = |topic: &Topic| known.cursors.keys().any(|(of, _)| of == topic);
     let mut cursors: BTreeMap<FeedPart, FeedCursor> = BTreeMap::new();
     let mut set = |part, next| {
         cursors.insert(
@@ -309,20 +313,13 @@ pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -
         )
     };
     if let Some(to) = &given.to {
-        let known = context.app.backend.feed_group(key.clone(), context.left()).await;
-        let known = known
-            .map_err(|error| Problem::of_call(error, Ask::Read))?
-            .unwrap_or_default();
         let topics = match &given.topics {
             Some(names) => names
                 .iter()
                 .map(|name| topic_of(&context, name))
                 .collect::<Result<Vec<_>, _>>()?,
             None if known.cursors.is_empty() => vec![Topic::Telemetry],
-            None => Topic::ALL
-                .into_iter()
-                .filter(|topic| known.cursors.keys().any(|(of, _)| of == topic))
-                .collect(),
+            None => Topic::ALL.into_iter().filter(reads).collect(),
         };
         let from = begin(to)?;
         let shards = (0..context.app.backend.shard_count()).map(ShardId);
@@ -354,6 +351,13 @@ pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -
             "say where the group shall go on: `to`, or `cursors`",
         ));
     }
+    if is_internal && !known.cursors.is_empty() {
+        if let Some((topic, _)) = cursors.keys().find(|(topic, _)| !reads(topic)) {
+            let detail = format!("the group does not read the topic {}", topic.name());
+            return Err(Problem::new(Kind::BadParameter, detail));
+        }
+    }
+    require_inactive(&context, &key).await?;
     let moved = context
         .app
         .backend
@@ -368,7 +372,7 @@ pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -
 
 #[utoipa::path(delete, path = "/api/v1/groups/{name}", tag = "feeds", operation_id = "deleteConsumerGroup",
     params(("name" = String, Path, description = "As its members call it")),
-    responses((status = 204, description = "It is forgotten how far it had come"), (status = 409, description = "A route uses it"), (status = 404, description = "Nobody has heard of it")))]
+    responses((status = 204, description = "It is forgotten how far it had come"), (status = 409, description = "A route uses it, or it has active Kafka members"), (status = 404, description = "Nobody has heard of it")))]
 pub async fn delete_group(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
     let (key, _) = find(&context, name.into_inner()).await?;
     if let Some(route) = key.name.strip_prefix(internal_group::ROUTE) {
@@ -378,11 +382,23 @@ pub async fn delete_group(context: Context, name: web::Path<String>) -> Result<H
             return Err(Problem::new(Kind::ClusterConflict, detail));
         }
     }
+    require_inactive(&context, &key).await?;
     let forgotten = context.app.backend.move_group(key, None, context.left()).await;
     forgotten
         .map(drop)
         .map_err(|error| Problem::of_call(error, Ask::Write))?;
     Ok(HttpResponse::NoContent().finish())
+}
+
+/// Kafka's own requests to reset or delete a group fail in the same case.
+async fn require_inactive(context: &Context, key: &FeedGroupKey) -> Result<(), Problem> {
+    let backend = &context.app.backend;
+    if backend.level() < Level::ACTIVE_GROUP_CHECK {
+        return Ok(());
+    }
+    let check = backend.check_group_inactive(key.clone(), context.left());
+    let checked = context.finish(check, Ask::Read).await?;
+    checked.map_err(|refused| Problem::new(Kind::ClusterConflict, refused.0))
 }
 
 fn key(context: &Context, name: String) -> Result<FeedGroupKey, Problem> {
@@ -401,7 +417,7 @@ async fn find(context: &Context, name: String) -> Result<(FeedGroupKey, FeedGrou
     let missing = || {
         Problem::new(
             Kind::GroupNotFound,
-            "no consumer group of this name has told how far it has come",
+            "no consumer group of this name has committed offsets",
         )
     };
     Ok((key, group.ok_or_else(missing)?))

@@ -168,6 +168,19 @@ impl Kafka {
         self.call((8, 2), &body).partition().i16()
     }
 
+    /// Returns the error code.
+    pub fn leave(&mut self, group: &str, member: &str) -> i16 {
+        self.call((13, 0), &[text(group), text(member)].concat()).i16()
+    }
+
+    /// The error code and the offset that ListOffsets returns for a timestamp.
+    pub fn offset_at(&mut self, timestamp: i64) -> (i16, i64) {
+        let body = [(-1_i32).to_be_bytes().to_vec(), partition(&timestamp.to_be_bytes())].concat();
+        let mut response = self.call((2, 1), &body);
+        let code = response.partition().i16();
+        (code, response.skip(8).i64())
+    }
+
     /// The committed offset, or -1.
     pub fn committed(&mut self, group: &str) -> i64 {
         let body = [text(group), partition(&[])].concat();
