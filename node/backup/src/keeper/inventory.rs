@@ -60,6 +60,8 @@ struct InventoryChecker {
     gaps: BTreeSet<ShardId>,
     suspects: BTreeMap<ShardId, BaseNote>,
     erasures: ErasureChecker,
+    /// The time of the newest full backup at the previous check.
+    newest_base: Option<Timestamp>,
 }
 
 pub async fn run(desk: &Desk) {
@@ -103,11 +105,13 @@ impl InventoryChecker {
         }
         self.gaps = gaps;
         let oldest = survey.bases.values().flatten().map(|base| base.name.at).min();
+        let newest = survey.bases.values().flatten().map(|base| base.name.at).max();
         self.cache = survey.logs.into_iter().map(|log| (log.object.clone(), log)).collect();
 
         let retention_error = retention::last_error(&desk.depot, history).await?;
         desk.lock().inventory.retention_error = retention_error;
-        let manifest = update_manifest(desk, history, oldest).await?;
+        let manifest = update_manifest(desk, history, oldest, self.newest_base).await?;
+        self.newest_base = newest;
         desk.lock().inventory.manifest = Some(manifest);
         // The key may not be allowed to read the backups of other clusters.
         match unrestored::find(desk, history).await {
@@ -180,8 +184,13 @@ fn newest_objects(survey: &Survey) -> Vec<Listed> {
 }
 
 /// Any node writes a missing manifest or missing ancestors; the catalog's leader keeps the rest current. `oldest` is
-/// the time of the oldest full backup.
-async fn update_manifest(desk: &Desk, history: &History, oldest: Option<Timestamp>) -> Result<Manifest, DepotError> {
+/// the time of the oldest full backup, and `newest_before` that of the newest one at the previous check.
+async fn update_manifest(
+    desk: &Desk,
+    history: &History,
+    oldest: Option<Timestamp>,
+    newest_before: Option<Timestamp>,
+) -> Result<Manifest, DepotError> {
     let stored = Manifest::read(&desk.depot, history).await?;
     let mut manifest = stored.clone().unwrap_or_else(|| {
         let mut manifest = desk.lock().inventory.manifest.clone().unwrap_or_else(|| Manifest {
@@ -196,6 +205,7 @@ async fn update_manifest(desk: &Desk, history: &History, oldest: Option<Timestam
     }
     if stored.is_none() || desk.groups.led().contains(&ShardId::CATALOG) {
         manifest.cluster_id = history.cluster_id().to_owned();
+        manifest.update_history_loss(newest_before, oldest, desk.groups.now());
         manifest.shards = desk.groups.shard_count();
         manifest.keep_seconds = desk.settings.keep.as_secs();
         if let Some(active) = desk.groups.root_key() {

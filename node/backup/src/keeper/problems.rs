@@ -81,6 +81,17 @@ pub fn find(desk: &Desk, inner: &Inner) -> Vec<BackupProblem> {
             "the nodes write a new full backup; `holdfast backup verify` shows which moments are lost",
         );
     }
+    if let Some(loss) = inventory.manifest.as_ref().and_then(|manifest| manifest.history_loss) {
+        add(
+            ProblemKind::Gap,
+            format!(
+                "all full backups had disappeared from the store at {}; earlier moments cannot be restored from it",
+                stamp::text(loss.detected)
+            ),
+            "check that the directory is mounted, or what emptied the bucket; if the objects return, repeat the \
+             erasures made since then. This is reported for a day",
+        );
+    }
     // Judged as of the last successful read, and not right after the start.
     let limit = inner.looked.map(|looked| looked.minus_millis(stalled_ms(desk)));
     if let Some(limit) = limit.filter(|limit| inner.first_looked.is_some_and(|first| first < *limit)) {

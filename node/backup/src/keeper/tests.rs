@@ -547,6 +547,27 @@ async fn a_gap_is_reported_and_nothing_after_it_counts_as_restorable() {
 }
 
 #[tokio::test]
+async fn an_emptied_store_is_still_reported_after_the_repair() {
+    let (plant, store, dir) = begin();
+    let depot = store.depot();
+    let keeper = keeper(&plant, (1, 1), depot.clone(), settings(dir.path()));
+    reported_after(&keeper, plant.now()).await;
+    let listed = depot.list(&history().folder).await.unwrap();
+    let objects: Vec<String> = listed.into_iter().map(|object| object.name).collect();
+    depot.delete(&objects).await.unwrap();
+    eventually("the loss is reported", async || {
+        let state = keeper.state();
+        let mut messages = state.problems.iter().map(|problem| &problem.message);
+        let is_reported = messages.any(|message| message.contains("disappeared"));
+        is_reported.then_some(()).ok_or(format!("{state:?}"))
+    })
+    .await;
+    reported_after(&keeper, plant.now()).await;
+    let problems = keeper.state().problems;
+    assert!(problems.iter().any(|problem| problem.message.contains("disappeared")));
+}
+
+#[tokio::test]
 async fn nodes_that_write_to_different_stores_report_it() {
     let (plant, store, dir) = begin();
     plant.lock().leaders.insert(ShardId(1), 2);
