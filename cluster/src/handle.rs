@@ -509,6 +509,11 @@ impl Cluster {
     /// # Errors
     /// `NotLeader` when the catalog has no leader; nothing was changed.
     pub async fn use_root(&self, root: RootId, deadline: Duration) -> Result<(), CallError> {
+        // `UseRoot` has no timestamp. This entry has one, so a restore to an earlier time ends before the rotation.
+        let is_rotation = self.running.root.borrow().is_some();
+        if is_rotation {
+            self.note(Vec::new(), deadline).await?;
+        }
         let ask = ChangeCatalog(CatalogCommand::UseRoot(root));
         let told = self.running.asking.leader(ShardId::CATALOG, ask, deadline);
         told.await.map(|_| ())

@@ -179,8 +179,7 @@ pub async fn root_key(
     };
     let read = |file: &Path| fits(fs::read_to_string(file).ok()?);
     if let Some(file) = named {
-        let why = format!("{} does not have it", file.display());
-        return read(file).map(Some).ok_or_else(|| missing(roots, &why));
+        return named_root_key(roots, file).map(Some);
     }
     if roots.is_empty() {
         return Ok(None);
@@ -198,15 +197,34 @@ pub async fn root_key(
     Err(missing(roots, &places.collect::<Vec<_>>().join(", ")))
 }
 
+/// The content of `file`. The error names only the keys that the file lacks.
+fn named_root_key(roots: &BTreeSet<RootId>, file: &Path) -> Result<String, Failure> {
+    let unusable = |why: String| {
+        let what = format!("failed to read the root key from {}", file.display());
+        Failure::new(Exit::BadInput, what).because(why)
+    };
+    let text = fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
+    let keyring = Keyring::parse(&text).map_err(unusable)?;
+    let absent: BTreeSet<RootId> = roots.iter().copied().filter(|root| !keyring.has(*root)).collect();
+    if absent.is_empty() {
+        return Ok(text);
+    }
+    let present: Vec<String> = keyring.ids().iter().map(ToString::to_string).collect();
+    let why = format!("{} has only {}", file.display(), present.join(" and "));
+    Err(missing(&absent, &why))
+}
+
 fn missing(roots: &BTreeSet<RootId>, why: &str) -> Failure {
     let ids: Vec<String> = roots.iter().map(ToString::to_string).collect();
-    let why = format!("keys in the backup are wrapped by it, and it is in no backup. {why}");
-    Failure::new(Exit::BadInput, format!("root key {} is missing", ids.join(" and ")))
-        .because(why.trim_end())
-        .advise(
-            "give it with --root-key-file FILE; or restore with --without-root-key, and give every device with a key a \
-             new one",
-        )
+    let what = match &ids[..] {
+        [id] => format!("root key {id} is missing"),
+        ids => format!("root keys {} are missing", ids.join(" and ")),
+    };
+    let why = format!("keys in the backup are encrypted with root keys, which no backup contains. {why}");
+    Failure::new(Exit::BadInput, what).because(why.trim_end()).advise(
+        "pass --root-key-file FILE with every needed key, one per line; or restore with --without-root-key, and give \
+         every device with a key a new one",
+    )
 }
 
 #[cfg(test)]
@@ -219,6 +237,22 @@ mod tests {
             fs::create_dir_all(dir.path().join(name)).expect("created");
         }
         dir
+    }
+
+    #[test]
+    fn only_the_root_keys_that_the_file_lacks_are_reported_as_missing() {
+        const OLD: &str = "MQ595nIfhXUHsZUlJe1iG72jZzKH7BRbxvBYy4cxffk=";
+        const NEW: &str = "163DCuFsqMX+rMjmLY8VJf+EZYISQsgZiWS9ZCctprE=";
+        let id = |key: &str| Keyring::parse(key).expect("a key").ids()[0];
+        let needed = BTreeSet::from([id(OLD), id(NEW)]);
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("root.key");
+        let error = || named_root_key(&needed, &file).expect_err("refused").what;
+        assert!(error().starts_with("failed to read the root key"), "{}", error());
+        fs::write(&file, NEW).expect("written");
+        assert_eq!(error(), format!("root key {} is missing", id(OLD)));
+        fs::write(&file, format!("{NEW}\n{OLD}\n")).expect("written");
+        assert!(named_root_key(&needed, &file).is_ok());
     }
 
     #[test]
