@@ -36,8 +36,8 @@ pub async fn status(args: &StatusArgs, output: Output) -> Result<(), Failure> {
         serious => Err(Failure::new(
             Exit::Unavailable,
             match serious {
-                1 => "something must be mended".to_owned(),
-                many => format!("{many} things must be mended"),
+                1 => "1 problem must be fixed".to_owned(),
+                many => format!("{many} problems must be fixed"),
             },
         )
         .advise("see the problems above")),
