@@ -437,6 +437,73 @@ fn an_erasure_in_a_restored_cluster_covers_the_backup_that_it_came_from() {
 }
 
 #[test]
+fn the_time_selects_among_the_backups_of_one_lineage() {
+    let depot = tempfile::tempdir().unwrap();
+    let place = depot.path().to_str().unwrap();
+    let lost = cluster(1, place, &[]);
+    let before = backed_up(&lost);
+    lost.kill(1);
+    let variables = [("HOLDFAST_BACKUP_DEPOT", place), ("HOLDFAST_BACKUP_INTERVAL", "1s")];
+    let successor = Cluster::start_in(restore(place, &[]).0, &variables);
+    backed_up(&successor);
+    let backup = successor.http(1).get("/api/v1/backups").json();
+    let manifest = depot
+        .path()
+        .join(backup["name"].as_str().unwrap())
+        .join("manifest.json");
+    eventually("the lineage is recorded", || manifest.exists().then_some(()));
+
+    let dir = successor.path().to_str().unwrap();
+    let device = ["backup", "restore", "--from", place, "--dir", dir, "--device", "clock"];
+    for time in [&["--to", before.as_str()][..], &[]] {
+        let ended = holdfast(&[&device[..], time].concat(), &[]);
+        assert_eq!(ended.code, 0, "{time:?}: {}", ended.err);
+    }
+    assert_eq!(restore(place, &["--to", &before]).1.json()["devices"], 1);
+    assert_eq!(restore(place, &[]).1.code, 64, "without a time, both backups fit");
+}
+
+#[test]
+fn a_moment_before_a_rotation_needs_only_the_old_root_key() {
+    const NEW_KEY: &str = "vpZORt6HnO8jBAmIhFuInJ2Gqlrrf94sBSb71RnogAg=";
+    let depot = tempfile::tempdir().unwrap();
+    let place = depot.path().to_str().unwrap();
+    let living = cluster(1, place, &[]);
+    let announced = |count: usize| {
+        eventually("the root key is announced", || {
+            (living.log(1).matches("new keys are wrapped by this root key").count() == count).then_some(())
+        });
+    };
+    announced(1);
+    let before = backed_up(&living);
+
+    let (keys, saved) = (living.path().join("root_key"), living.path().join("old_key"));
+    let old_key = std::fs::read_to_string(&keys).unwrap();
+    std::fs::write(&saved, &old_key).unwrap();
+    std::fs::write(&keys, format!("{NEW_KEY}\n{old_key}")).unwrap();
+    assert_eq!(living.run(&["down"]).0, 0);
+    let variables = [
+        ("HOLDFAST_BACKUP_DEPOT", place.to_owned()),
+        ("HOLDFAST_BACKUP_INTERVAL", "1s".to_owned()),
+    ];
+    let dir = living.path().to_str().unwrap();
+    let up = holdfast(&["cluster", "up", "--detach", "--dir", dir], &variables);
+    assert_eq!(up.code, 0, "{}", up.err);
+    announced(2);
+    living
+        .http(1)
+        .send("DELETE", "/api/v1/devices/clock", &[], "")
+        .expect(204);
+    backed_up(&living);
+
+    let saved = saved.to_str().unwrap();
+    let (_dir, ended) = restore(place, &["--root-key-file", saved, "--to", &before]);
+    assert_eq!(ended.json()["devices"], 1);
+    let (_dir, ended) = restore(place, &["--root-key-file", saved]);
+    assert!(ended.code == 65 && ended.err.contains("is missing"), "{}", ended.err);
+}
+
+#[test]
 fn reading_a_directory_that_does_not_exist_creates_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let typo = dir.path().join("typo");

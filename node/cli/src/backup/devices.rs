@@ -82,7 +82,11 @@ pub async fn run(
     let cluster = cluster.for_tenant(Some(tenant_name.clone()));
     // An unreachable cluster or a wrong token is one error, not one for each device.
     cluster.get("/api/v1/devices?limit=1").await?;
-    let (order, node) = moment.resolve(target, (1, false)).await?;
+    let running = match selection.allow_unrelated_backup {
+        true => None,
+        false => Some(super::lineage::backup_name(&cluster).await?),
+    };
+    let (order, node) = moment.resolve_for(target, (1, false), running.as_deref()).await?;
     if !selection.allow_unrelated_backup {
         super::lineage::check(&cluster, &order).await?;
     }

@@ -49,6 +49,14 @@ pub async fn check(cluster: &Client, order: &Order) -> Result<(), Failure> {
     .advise(format!("check --from, --name and the cluster's address; {OVERRIDE}")))
 }
 
+/// The name of the running cluster's backup.
+///
+/// # Errors
+/// The cluster's lineage cannot be read.
+pub async fn backup_name(cluster: &Client) -> Result<String, Failure> {
+    Ok(cluster_lineage(cluster).await?.name)
+}
+
 async fn cluster_lineage(cluster: &Client) -> Result<ClusterLineage, Failure> {
     let unknown = |exit: Exit, why: String| {
         Failure::new(exit, "failed to check that the backup belongs to the running cluster")

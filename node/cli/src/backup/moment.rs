@@ -77,6 +77,19 @@ impl Moment {
         target: &Target,
         (nodes, check): (u16, bool),
     ) -> Result<(Order, Option<NodeConfig>), Failure> {
+        self.resolve_for(target, (nodes, check), None).await
+    }
+
+    /// As [`Self::resolve`]; `running` names the backup of the cluster into which devices are restored.
+    ///
+    /// # Errors
+    /// As [`Self::order`].
+    pub async fn resolve_for(
+        &self,
+        target: &Target,
+        (nodes, check): (u16, bool),
+        running: Option<&str>,
+    ) -> Result<(Order, Option<NodeConfig>), Failure> {
         let mut depot = self.from.as_deref();
         let mut moment = None;
         for to in &self.to {
@@ -94,6 +107,7 @@ impl Moment {
             name: self.name.as_deref(),
             to: moment,
             node: opened.node.as_ref(),
+            running,
             is_configured: depot.is_none(),
             is_drill: check,
         };

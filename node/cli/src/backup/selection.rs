@@ -4,17 +4,21 @@ use std::collections::BTreeSet;
 
 use actors::time::Timestamp;
 use node_backup::library::{histories, survey, Scope};
+use node_backup::lineage::{are_related, Lineage};
 use node_backup::{current_name, reached, Depot, History};
 use node_base::config::NodeConfig;
 
 use super::depot::failed;
 use crate::failure::{Exit, Failure};
+use crate::output;
 
 /// What the command line and the node's configuration say about the backup that is meant.
 pub struct Selection<'a> {
     pub name: Option<&'a str>,
     pub to: Option<Timestamp>,
     pub node: Option<&'a NodeConfig>,
+    /// The backup of the running cluster into which devices are restored.
+    pub running: Option<&'a str>,
     /// The location is the configuration's, so the node's own backup is expected there.
     pub is_configured: bool,
     /// Nothing is at stake in a drill: among a cluster's own backups it takes the one written last.
@@ -30,7 +34,8 @@ impl Selection<'_> {
         if let Some(name) = self.name {
             return named(name).ok_or_else(|| not_found(&format!("backup {name}"), depot));
         }
-        let current = self.node.and_then(|node| current_name::read(&node.node.data_dir));
+        let configured = self.node.and_then(|node| current_name::read(&node.node.data_dir));
+        let current = configured.or_else(|| Some(named(self.running?)?.folder));
         if let (Some(name), None) = (&current, self.to) {
             match named(name) {
                 Some(history) => return Ok(history),
@@ -45,7 +50,9 @@ impl Selection<'_> {
             [only] => return Ok(only.clone()),
             _ => {}
         }
-        let is_own = |history: &History| self.node.is_some_and(|node| history.is_of(&node.cluster.id));
+        let is_own = |history: &History| {
+            Some(&history.folder) == current.as_ref() || self.node.is_some_and(|node| history.is_of(&node.cluster.id))
+        };
         let (own, others): (Vec<History>, Vec<History>) = all.iter().cloned().partition(is_own);
         let mut candidates = self.covering(depot, own).await?;
         if let Some(history) = candidates
@@ -60,6 +67,13 @@ impl Selection<'_> {
         // A cluster that is initialized again for a restore has another id than its backup.
         if candidates.is_empty() && current.is_none() && is_one_cluster(&others) {
             candidates = self.covering(depot, others).await?;
+        } else if candidates.is_empty() && self.to.is_some() {
+            // A time before the last restore is in the backup of an ancestor.
+            let related = related(depot, current.as_deref(), others).await;
+            candidates = self.covering(depot, related).await?;
+            if let [only] = &candidates[..] {
+                output::warn(&format!("using backup {}, which contains that time", only.folder));
+            }
         }
         match <[History; 1]>::try_from(candidates) {
             Ok([only]) => Ok(only),
@@ -88,6 +102,25 @@ impl Selection<'_> {
         }
         Ok(covering)
     }
+}
+
+/// The backups that are related to `current`. Without it: all of them if they are of one lineage, otherwise none.
+async fn related(depot: &Depot, current: Option<&str>, backups: Vec<History>) -> Vec<History> {
+    let Some(reference) = current.map(History::named).or_else(|| backups.first().cloned()) else {
+        return Vec::new();
+    };
+    // A backup whose lineage cannot be read counts as unrelated, and must be selected by name.
+    let of_reference = Lineage::read(depot, &reference).await.unwrap_or_default();
+    let mut related = Vec::new();
+    for backup in backups {
+        let lineage = Lineage::read(depot, &backup).await.unwrap_or_default();
+        if backup == reference || are_related((&reference, &of_reference), (&backup, &lineage)) {
+            related.push(backup);
+        } else if current.is_none() {
+            return Vec::new();
+        }
+    }
+    related
 }
 
 /// When a node last reported progress to this backup.
