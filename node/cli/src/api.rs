@@ -463,6 +463,9 @@ pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Fail
         404 if path.starts_with("/api/v1/groups") => {
             (Exit::BadInput, "check the name; `holdfast group list` shows the groups")
         }
+        404 if path.starts_with("/api/v1/jobs") && answer.is("artifact-not-found") => {
+            (Exit::BadInput, "upload the image with `holdfast artifact add`")
+        }
         404 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "check the id; `holdfast job list` shows the jobs"),
         404 if path.starts_with("/api/v1/configurations") => (
             Exit::BadInput,
