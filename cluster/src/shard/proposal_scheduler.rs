@@ -242,6 +242,11 @@ mod tests {
         }
     }
 
+    /// The present round takes no time, however long the test's thread is preempted.
+    fn stop_clock(scheduler: &ProposalScheduler) {
+        scheduler.lock().began = Some(Instant::now() + Duration::from_secs(3600));
+    }
+
     /// Whatever needs no timer has happened.
     async fn settle() {
         for _ in 0..3 {
@@ -255,6 +260,7 @@ mod tests {
         for _ in 0..100 {
             scheduler.ask(&slot);
             settle().await;
+            stop_clock(&scheduler);
             assert!(slot.take().is_some());
         }
     }
@@ -264,6 +270,7 @@ mod tests {
         let (scheduler, [first, second, third]) = (Arc::new(ProposalScheduler::default()), slots());
         scheduler.ask(&first);
         let open = permit(&first).await;
+        stop_clock(&scheduler);
         scheduler.ask(&second);
         scheduler.ask(&third);
         scheduler.ask(&second);
