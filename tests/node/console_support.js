@@ -115,7 +115,8 @@ const dialog = (page) => page.getByRole('dialog').last();
 // Clicks a button, and the one that asks whether it is meant.
 async function confirm(page, name) {
   await click(page, name);
-  await click(dialog(page), name);
+  // The first button can itself be in a dialog, which is the last one until the question appears.
+  await click(page.getByRole('dialog', { name, exact: true }), name);
 }
 
 async function register(ids, tags = {}) {
