@@ -119,8 +119,8 @@ def dead_letters() -> None:
     assert http("DELETE", LETTERS)[0] == 200
     eventually("the purge clears the error", lambda: status("state") == "ok")
     put("all", {"feed": "telemetry", "to": "pager"})
-    for body in (b'"bad3"', b'"e"'):
-        send("pump", body)
+    for payload in (b'"bad3"', b'"e"'):
+        send("pump", payload)
     eventually("the list has a record again", lambda: status("dead_letters") == 1)
     eventually("it is audited", lambda: "dead-letters/replay" in json.dumps(http("GET", "/api/v1/audit")[1]))
     assert http("DELETE", "/api/v1/routes/all")[0] == 204
