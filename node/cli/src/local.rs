@@ -453,14 +453,27 @@ pub fn free_base_port(nodes: u16) -> Result<u16, HarnessError> {
 /// Base ports from which all ports of `nodes` nodes are free now; by the time they are used somebody
 /// else may have them.
 pub fn free_base_ports(nodes: u16) -> impl Iterator<Item = u16> {
-    let free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    let all_free =
-        move |base: &u16| (0..nodes).all(|node| (0..7).all(|offset| free(base + node * PORTS_PER_NODE + offset)));
     let step = PORTS_BETWEEN_BASES.max(nodes * PORTS_PER_NODE);
     let bases = (0..BASES_TRIED).map(move |attempt| FIRST_PORT + attempt * step);
     bases
         .take_while(move |base| u32::from(*base) + u32::from(nodes * PORTS_PER_NODE) <= 32_000)
-        .filter(all_free)
+        .filter(move |base| are_ports_free(*base, nodes))
+}
+
+/// A free base port for one short-lived node. Each process starts its search elsewhere, below the default ports, so
+/// that concurrent restore drills choose different ports.
+pub fn scratch_base_port(process_id: u32) -> Result<u16, HarnessError> {
+    const PORTS: std::ops::Range<u16> = 14_000..18_000;
+    let bases = PORTS.step_by(usize::from(PORTS_PER_NODE));
+    let count = bases.len();
+    let mut bases = bases.cycle().skip(process_id as usize % count).take(count);
+    let found = bases.find(|base| are_ports_free(*base, 1));
+    found.ok_or_else(|| HarnessError::Failed(format!("no free ports between {} and {}", PORTS.start, PORTS.end)))
+}
+
+fn are_ports_free(base: u16, nodes: u16) -> bool {
+    let free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    (0..nodes).all(|node| (0..7).all(|offset| free(base + node * PORTS_PER_NODE + offset)))
 }
 
 /// All series of one counter in a Prometheus page, whatever their labels.
@@ -483,6 +496,11 @@ mod tests {
     fn counters_are_summed_over_labels() {
         let page = "# TYPE a_total counter\na_total{x=\"1 2\"} 3\na_total{x=\"2\"} 4.5\na_total_more 100\na_total 1\n";
         assert_eq!(counter_values(page, "a_total"), [3.0, 4.5, 1.0]);
+    }
+
+    #[test]
+    fn concurrent_processes_choose_different_scratch_ports() {
+        assert_ne!(scratch_base_port(100).unwrap(), scratch_base_port(200).unwrap());
     }
 
     /// Taken ports are passed over.

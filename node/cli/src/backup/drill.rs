@@ -19,7 +19,7 @@ use super::scratch::{ScratchDir, ScratchNode};
 use crate::api::Client;
 use crate::device::Target;
 use crate::failure::{Exit, Failure};
-use crate::local::free_base_port;
+use crate::local::scratch_base_port;
 use crate::output::{self, Output, Progress};
 use crate::typed;
 
@@ -166,7 +166,8 @@ async fn try_out(
         ));
     }
     let (compared, receipts) = (restored.compared.clone(), restored.receipts.clone());
-    let port = free_base_port(1).map_err(|error| Failure::new(Exit::Unavailable, "the drill").because(error))?;
+    let port = scratch_base_port(std::process::id())
+        .map_err(|error| Failure::new(Exit::Unavailable, "the drill").because(error))?;
     let now = clock::now();
     let made = tokio::task::spawn_blocking(move || anew.finish(restored, (1, port), (key, now)));
     let directory = made
