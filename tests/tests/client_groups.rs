@@ -201,7 +201,7 @@ fn a_route_can_be_created_when_consumers_have_used_all_groups() {
     assert!(created.status < 300, "{}", created.json());
     admin.get("/api/v1/groups/route%2Fall").expect(200);
 
-    // Offsets in a topic that the route does not read would show as lag for ever.
+    // Offsets in a topic that the route does not read would show as permanent lag.
     let reset = |body: &str| admin.send("POST", "/api/v1/groups/route%2Fall/cursors", &[], body.to_owned());
     let refused = reset(r#"{"to":"end","topics":["changes"]}"#).problem(400).to_string();
     assert!(refused.contains("does not read the topic changes"), "{refused}");

@@ -54,7 +54,7 @@ impl Library {
         });
     }
 
-    /// What cannot be read was written by another version, and is passed over.
+    /// Skips a definition that cannot be parsed: another version wrote it.
     pub fn read(&mut self, all: &Definitions) -> Book {
         keep(
             &mut self.rules,

@@ -71,7 +71,7 @@ impl Client {
             return self.answer_token(request, verdict);
         }
         if self.token_checks >= REFUSALS_MAX {
-            // Without that check, a new token cannot be told from a wrong one.
+            // Without that check, a new token cannot be distinguished from an invalid one.
             return self.answer_token(request, Err(Refused::Unavailable));
         }
         self.token_checks += 1;

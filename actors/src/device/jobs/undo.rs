@@ -12,7 +12,7 @@ pub struct PatchUndo {
     pub values: Vec<ReplacedValue>,
 }
 
-/// One path of `desired`. The values are JSON; `null` stands for a missing property.
+/// One path of `desired`. The values are JSON; `null` means a missing property.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedValue {
     pub path: Vec<String>,

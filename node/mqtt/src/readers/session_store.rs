@@ -174,7 +174,7 @@ fn group_of(reader: &Reader, client_id: &str) -> FeedGroupKey {
     }
 }
 
-/// The largest interval means "never", and stands for persistent sessions of MQTT 3.1.1.
+/// The largest interval means "never", and is used for persistent sessions of MQTT 3.1.1.
 fn ttl_secs(expiry_secs: u32) -> Option<u64> {
     (expiry_secs != u32::MAX).then_some(u64::from(expiry_secs))
 }

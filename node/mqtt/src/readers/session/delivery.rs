@@ -39,7 +39,7 @@ impl Session<'_> {
         }
     }
 
-    /// Has each part read for which nobody waits yet.
+    /// Starts a read for each partition that has none pending.
     pub(super) fn read_on(&mut self) {
         let mut begun = Vec::new();
         for (name, source) in &mut self.sources {

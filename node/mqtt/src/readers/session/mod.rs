@@ -334,7 +334,7 @@ async fn io<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>, stuck_sin
                 Poll::Pending => _ = stuck_since.get_or_insert_with(Instant::now),
             }
         }
-        // Whoever does not take its answers is not listened to.
+        // Stop reading from a client that does not read its responses.
         match socket.output.len() < OUTPUT_BYTES {
             true => socket.poll_fill(cx).map(drop),
             false => Poll::Pending,

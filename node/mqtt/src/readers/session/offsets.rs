@@ -24,7 +24,7 @@ impl Session<'_> {
         self.look = Some(Box::pin(async move {
             let looks = groups.into_iter().map(|(name, group)| {
                 let backend = &backend;
-                // Whoever cannot be asked is asked next time.
+                // A failed request is retried next time.
                 async move { Some((name, backend.feed_group(group, DEADLINE).await.ok()??)) }
             });
             join_all(looks).await.into_iter().flatten().collect()

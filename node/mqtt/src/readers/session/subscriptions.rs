@@ -151,7 +151,7 @@ impl Session<'_> {
         })
     }
 
-    /// Notes where what is not shared begins: where the client was before, if it wants to go on, or else at the end.
+    /// Sets the start of non-shared subscriptions: the stored offsets of a resumed session, or else the feed's end.
     /// `false`: there are too many groups.
     async fn begin(&mut self, needed: &BTreeSet<FeedPart>) -> Result<bool, CallError> {
         let group = self.store.group.clone();
