@@ -7,7 +7,7 @@ use std::ops::Range;
 use chrono::{DateTime, NaiveDateTime};
 
 use crate::device::Telemetry;
-use crate::expr::{Name, Root, Value, Words};
+use crate::expr::{Name, Number, Root, Value, Words};
 use crate::time::Timestamp;
 
 /// The MQTT 5 user property with the device's time.
@@ -19,7 +19,8 @@ pub const AZURE_BAG_TIME_PROPERTY: &str = "$.ctime";
 /// In order of precedence.
 const TIME_PROPERTIES: [&str; 3] = [DEVICE_TIME_PROPERTY, AZURE_BAG_TIME_PROPERTY, AZURE_TIME_PROPERTY];
 
-/// September 2001 to 2100. Other numbers in a payload are uptimes, counters or dates such as 20261226093000.
+/// September 2001 to 2100. Other numbers in a payload are uptimes, counters or dates such as 20261226093000,
+/// and other dates come from a clock that was not set.
 const PLAUSIBLE_EPOCH_MS: Range<u64> = 1_000_000_000_000..4_102_444_800_000;
 
 /// Where the event time of a message comes from.
@@ -38,7 +39,7 @@ pub enum TimeError {
     Missing,
     #[error("is neither RFC 3339 with a time zone nor a number since 1970")]
     Malformed,
-    #[error("is a number that is no time between 2001 and 2100 in seconds, milli-, micro- or nanoseconds")]
+    #[error("is not a time between September 2001 and 2100; check the device's clock")]
     Implausible,
 }
 
@@ -99,6 +100,8 @@ impl TimeSource {
         match &value {
             Value::Null => Err(TimeError::Missing),
             Value::Text(text) => parse_field(text.trim()).map(Some),
+            // Unlike JSON, `Display` never writes an exponent.
+            Value::Number(Number::Double(number)) => parse_field(&number.to_string()).map(Some),
             Value::Number(_) => parse_field(&value.to_json()).map(Some),
             _ => Err(TimeError::Malformed),
         }
@@ -147,15 +150,17 @@ pub fn parse_azure(text: &str) -> Option<Timestamp> {
 }
 
 fn parse_field(text: &str) -> Result<Timestamp, TimeError> {
-    match Timestamp::from_number(text) {
+    match Timestamp::from_number(text).or_else(|| parse_rfc3339(text)) {
         Some(at) if PLAUSIBLE_EPOCH_MS.contains(&at.0) => Ok(at),
         Some(_) => Err(TimeError::Implausible),
-        None => parse_rfc3339(text).ok_or(TimeError::Malformed),
+        None => Err(TimeError::Malformed),
     }
 }
 
+/// Also accepts the offsets `+0100` of `strftime` and `+01` of PostgreSQL.
 fn parse_rfc3339(text: &str) -> Option<Timestamp> {
-    let at = DateTime::parse_from_rfc3339(text).ok()?;
+    let with_short_offset = |_| DateTime::parse_from_str(&text.replacen(' ', "T", 1), "%Y-%m-%dT%H:%M:%S%.f%#z");
+    let at = DateTime::parse_from_rfc3339(text).or_else(with_short_offset).ok()?;
     u64::try_from(at.timestamp_millis()).ok().map(Timestamp)
 }
 
@@ -183,6 +188,11 @@ mod tests {
             (json!(1_795_000_000_250_u64), Ok(AT)),
             (json!("1795000000250"), Ok(AT)),
             (json!(1_795_000_000_250_000_000_u64), Ok(AT)),
+            (json!(1.795e18), Ok(Timestamp(1_795_000_000_000))),
+            (json!("2026-11-18T12:06:40.250+0100"), Ok(AT)),
+            (json!("2026-11-18 12:06:40.25+01"), Ok(AT)),
+            (json!("1970-01-01T00:00:05Z"), Err(TimeError::Implausible)),
+            (json!("2000-01-01T00:00:05Z"), Err(TimeError::Implausible)),
             (json!(null), Err(TimeError::Missing)),
             (json!("2026-11-18T11:06:40"), Err(TimeError::Malformed)),
             (json!("11/12/2026 10:00"), Err(TimeError::Malformed)),
