@@ -232,6 +232,14 @@ def mail() -> None:
         result = http("POST", f"/api/v1/destinations/{name}/test")[1]
         assert not result["delivered"] and expected in result["error"], result
     assert not box.mails and not plain_box.mails
+    # Entries that are no address, or that the server cannot take, do not stop the others.
+    odd = ["ops@example..com", "j\u00fcrgen@example.com", "Doe, John <john@example.com>"]
+    ascii_box, ascii_port = Mailbox(), free_port()
+    Controller(ascii_box, hostname="127.0.0.1", port=ascii_port, ready_timeout=60, enable_SMTPUTF8=False).start()
+    destination("odd", f"smtp://127.0.0.1:{ascii_port}", f'from = "a@example.com"\nto = {json.dumps(odd)}')
+    error = http("POST", "/api/v1/destinations/odd/test")[1]["error"]
+    assert error.startswith("delivered, except to") and "and 1 more" in error, error
+    assert list(ascii_box.mails) == ["john"], ascii_box.mails
     destination("ops", f"smtp://localhost:{port}", f'{keys}\nca_file = "{CLUSTER["ca"]}"')
     rule("hot", {"raise": "body.t > 80", "then": [{"email": "ops", "wait": "0s"}]})
     send(register("pump"), b'{"t": 95}')

@@ -31,17 +31,19 @@ pub struct Mailer {
     transport: AsyncSmtpTransport<Tokio1Executor>,
     from: Mailbox,
     to: Vec<Mailbox>,
+    /// The entries of `to` that are not addresses. Every mail reports them as rejected.
+    invalid: Vec<(String, Failure)>,
 }
 
 /// The recipients that did not get a mail which others got.
 #[derive(Default)]
 pub struct PartialDelivery {
-    pub recipients: Vec<(Address, Failure)>,
+    pub recipients: Vec<(String, Failure)>,
     message: Arc<[u8]>,
 }
 
 /// `None` if there are none.
-pub fn describe(recipients: &[(Address, Failure)]) -> Option<String> {
+pub fn describe(recipients: &[(String, Failure)]) -> Option<String> {
     let (address, failure) = recipients.first()?;
     let others = match recipients.len() - 1 {
         0 => String::new(),
@@ -58,7 +60,16 @@ impl Mailer {
         let (Place::Mail { server, tls }, Some(mail)) = (&destination.place, &destination.mail) else {
             return Err("it is no mail server".to_owned());
         };
-        let address = |text: &String| text.parse().map_err(|error| format!("{text:?} is no address: {error}"));
+        let (mut to, mut invalid) = (Vec::new(), Vec::new());
+        for text in &mail.to {
+            match parse_mailbox(text) {
+                Ok(mailbox) => to.push(mailbox),
+                Err(reason) => invalid.push((text.clone(), Failure::Refused(reason))),
+            }
+        }
+        if let Some((_, failure)) = invalid.first().filter(|_| to.is_empty()) {
+            return Err(failure.clone().into_reason());
+        }
         let host = server.host();
         // A local server needs no TLS, unless `ca_file` says how to verify it.
         let is_plain = destination.plaintext || (is_here(&host) && destination.roots.is_none());
@@ -81,8 +92,9 @@ impl Mailer {
         Ok(Self {
             destination: destination.clone(),
             transport: builder.build(),
-            from: address(&mail.from)?,
-            to: mail.to.iter().map(address).collect::<Result<_, _>>()?,
+            from: parse_mailbox(&mail.from)?,
+            to,
+            invalid,
         })
     }
 
@@ -91,23 +103,29 @@ impl Mailer {
     /// # Errors
     /// No recipient got the mail.
     pub async fn send(&self, id: &str, letter: Letter) -> Result<PartialDelivery, Failure> {
+        let addresses = self.to.iter().map(|to| to.email.clone()).collect();
+        let envelope = Envelope::new(Some(self.from.email.clone()), addresses);
         let mut message = Message::builder()
+            .envelope(envelope.expect("it has a recipient"))
             .from(self.from.clone())
             .subject(letter.subject)
             .message_id(Some(format!("<{id}@holdfast>")))
             .header(MIME_VERSION_1_0)
             .header(ContentType::TEXT_PLAIN);
-        for to in &self.to {
+        // A non-ASCII address in the header would make every copy depend on SMTPUTF8.
+        for to in self.to.iter().filter(|to| to.email.to_string().is_ascii()) {
             message = message.to(to.clone());
         }
         let message = message.body(letter.text);
         let message = message.map_err(|error| Failure::Refused(error.to_string()))?;
         let bytes = message.formatted();
-        match self.submit(message.envelope(), &bytes).await {
-            Ok(()) => Ok(PartialDelivery::default()),
-            Err(error) if error.may_concern_recipient && self.to.len() > 1 => self.submit_separately(bytes).await,
-            Err(error) => Err(error.failure),
-        }
+        let mut partial = match self.submit(message.envelope(), &bytes).await {
+            Ok(()) => PartialDelivery::default(),
+            Err(error) if error.may_concern_recipient && self.to.len() > 1 => self.submit_separately(bytes).await?,
+            Err(error) => return Err(error.failure),
+        };
+        partial.recipients.extend(self.invalid.iter().cloned());
+        Ok(partial)
     }
 
     /// One rejected recipient fails the whole transaction. Succeeds if the server accepts any recipient.
@@ -125,7 +143,7 @@ impl Mailer {
                     }
                 },
             };
-            recipients.push((to.email.clone(), failure));
+            recipients.push((to.email.to_string(), failure));
         }
         if recipients.len() == self.to.len() {
             // The mail itself is rejected only if no failure is temporary.
@@ -140,6 +158,9 @@ impl Mailer {
     pub fn retry_deferred(&self, partial: PartialDelivery) {
         let deferred = partial.recipients.into_iter();
         for (recipient, _) in deferred.filter(|(_, failure)| is_temporary(failure)) {
+            let Ok(recipient) = recipient.parse::<Address>() else {
+                continue;
+            };
             let Ok(slot) = RETRY_SLOTS.try_acquire() else {
                 warn!(%recipient, "failed to deliver a mail to one recipient; too many retries are pending");
                 continue;
@@ -176,9 +197,11 @@ impl Mailer {
             Err(_) => (String::new(), "the mail server does not answer in time".to_owned()),
         };
         // 53x and 454 concern authentication or TLS, and so every mail.
-        let is_permanent = code.starts_with('5') && !code.starts_with("53");
+        let is_rejected = code.starts_with('5') && !code.starts_with("53");
+        // Without a code: the client does not send a non-ASCII address to a server that lacks this extension.
+        let is_permanent = is_rejected || (code.is_empty() && reason.contains("SMTPUTF8"));
         Err(SubmitError {
-            may_concern_recipient: is_permanent || matches!(code.as_str(), "450" | "451" | "452"),
+            may_concern_recipient: is_permanent || matches!(code.as_str(), "450" | "451" | "452" | "455"),
             failure: if is_permanent {
                 Failure::Refused(reason)
             } else {
@@ -191,6 +214,18 @@ impl Mailer {
 struct SubmitError {
     failure: Failure,
     may_concern_recipient: bool,
+}
+
+/// Also accepts a display name that RFC 5322 would quote, as in `Doe, John <john@example.com>`.
+fn parse_mailbox(text: &str) -> Result<Mailbox, String> {
+    let with_unquoted_name = || {
+        let (name, address) = text.strip_suffix('>')?.split_once('<')?;
+        // Otherwise the "name" is another recipient.
+        let name = Some(name.trim()).filter(|name| !name.contains('@'))?;
+        Some(Mailbox::new(Some(name.to_owned()), address.trim().parse().ok()?))
+    };
+    let mailbox = text.parse().ok().or_else(with_unquoted_name);
+    mailbox.ok_or_else(|| format!("{text:?} is not one valid mail address"))
 }
 
 fn is_temporary(failure: &Failure) -> bool {
@@ -212,4 +247,24 @@ fn believing(host: &str, destination: &Destination) -> Result<TlsParameters, Str
         }
     }
     builder.build_rustls().map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_display_name_needs_no_quotes() {
+        for (text, expected) in [
+            ("j@example.com", Some("j@example.com")),
+            ("Doe, John <j@example.com>", Some("j@example.com")),
+            ("Jürgen (Ops) <j@example.com>", Some("j@example.com")),
+            ("a@example.com, b@example.com", None),
+            ("a@example.com, B <b@example.com>", None),
+            ("ops@example..com", None),
+        ] {
+            let address = parse_mailbox(text).ok().map(|mailbox| mailbox.email.to_string());
+            assert_eq!(address.as_deref(), expected, "{text}");
+        }
+    }
 }
