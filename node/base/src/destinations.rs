@@ -109,7 +109,12 @@ impl Destination {
     /// Removes this destination's secrets from a response, which may quote the request. Very short values are kept,
     /// because they would match ordinary words.
     pub fn redact(&self, response: &str) -> String {
-        let mut secrets: Vec<&str> = Vec::new();
+        let decoded: Vec<_> = match &self.place {
+            Place::Webhook(url) => url.query_pairs().map(|(_, value)| value).collect(),
+            _ => Vec::new(),
+        };
+        let mut secrets: Vec<&str> = decoded.iter().map(|value| &**value).collect();
+        secrets.retain(|value| value.len() >= 8);
         secrets.extend(
             self.secret
                 .iter()
@@ -127,7 +132,7 @@ impl Destination {
         }
         secrets.retain(|secret| secret.len() >= 4);
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        let redact = |text: String, secret: &str| text.replace(secret, "[redacted]");
+        let redact = |text: String, secret: &str| crate::redaction::redact(&text, secret);
         secrets.into_iter().fold(response.to_owned(), redact)
     }
 }

@@ -6,29 +6,33 @@
 use std::io;
 
 use minijinja::value::Serde;
-use minijinja::{Error, ErrorKind, Value};
+use minijinja::{Environment, Error, ErrorKind, Value};
 use serde::de::IgnoredAny;
 use serde::Serialize;
 
 use crate::letter;
+use crate::template_check::{self, reason, Captures};
+
+/// The context of a route's template. That of a rule is [`letter::VARIABLES`].
+pub const ROUTE_VARIABLES: [&str; 2] = ["number", "event"];
 
 const TEMPLATE_BYTES_MAX: usize = 8 * 1024;
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// Encloses each value in the first pass. Serialized JSON never contains it.
 const DELIMITER: char = '\0';
 
-/// Checks the syntax. A template without statements always has the same structure, so its JSON is checked too.
+/// Checks the syntax and the names. A template without statements always has the same structure, so its JSON is checked too.
 ///
 /// # Errors
 /// Describes the first error.
-pub fn check(template: &str) -> Result<(), String> {
+pub fn check(template: &str, variables: &[&str]) -> Result<(), String> {
     if template.len() > TEMPLATE_BYTES_MAX {
         return Err(format!("it has more than {TEMPLATE_BYTES_MAX} bytes"));
     }
     if template.contains(DELIMITER) {
         return Err("it contains a NUL character".to_owned());
     }
-    letter::check(template)?;
+    template_check::check(&environment(), template, variables, Captures::Forbidden)?;
     match expand(template, &serde_json::Map::new()) {
         Ok(expanded) if !template.contains("{%") => assemble(&expanded).map(drop),
         // The result depends on the data.
@@ -45,8 +49,7 @@ pub fn render<C: Serialize>(template: &str, context: &C) -> Result<String, Strin
     body.map_err(|reason| format!("the body template failed: {reason}"))
 }
 
-/// The first pass: runs the template, and writes each value as JSON between delimiters.
-fn expand<C: Serialize>(template: &str, context: &C) -> Result<String, String> {
+fn environment() -> Environment<'static> {
     let mut environment = letter::environment();
     environment.set_formatter(|out, _, value| {
         let json = serde_json::to_string(value);
@@ -56,13 +59,19 @@ fn expand<C: Serialize>(template: &str, context: &C) -> Result<String, String> {
     });
     // Customary in JSON templates, and redundant here.
     environment.add_filter("tojson", |value: Value| value);
+    environment
+}
+
+/// The first pass: runs the template, and writes each value as JSON between delimiters.
+fn expand<C: Serialize>(template: &str, context: &C) -> Result<String, String> {
+    let environment = environment();
     let template = environment.template_from_str(template);
-    let template = template.map_err(|error| letter::reason(&error))?;
+    let template = template.map_err(|error| reason(&error))?;
     let mut output = BoundedBuffer(Vec::new());
     let rendered = template.render_captured_to(Serde(context), &mut output).map(drop);
     rendered.map_err(|error| match error.kind() {
         ErrorKind::WriteFailure => format!("the result has more than {BODY_BYTES_MAX} bytes"),
-        _ => letter::reason(&error),
+        _ => reason(&error),
     })?;
     String::from_utf8(output.0).map_err(|error| error.to_string())
 }
@@ -145,7 +154,7 @@ mod tests {
                 json!(["x", "y"]),
             ),
         ] {
-            assert_eq!(check(template), Ok(()), "{template}");
+            assert_eq!(check(template, &["t", "tags", "list", "no"]), Ok(()), "{template}");
             assert_eq!(rendered(template, &context), expected, "{template}");
         }
     }
@@ -158,8 +167,11 @@ mod tests {
             (r#"{"a": "{{ device }}",}"#, "not JSON"),
             (r#""\{{ device }}""#, "backslash"),
             ("\"\0\"", "NUL"),
+            (r#"{"a": {{ device | truncate(5) }} }"#, "filter truncate is unknown"),
+            (r#"{"a": {{ event.device }} }"#, "variable event is unknown"),
+            (r#"{% set x %}{{ device }}{% endset %}"{{ x }}""#, "captures output"),
         ] {
-            let reason = check(template).expect_err(template);
+            let reason = check(template, &letter::VARIABLES).expect_err(template);
             assert!(reason.contains(expected), "{template}: {reason}");
         }
     }

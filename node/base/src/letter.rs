@@ -13,6 +13,12 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::stamp;
+use crate::template_check::{self, reason, Captures};
+
+/// The members of [`Scene`].
+pub const VARIABLES: [&str; 11] = [
+    "rule", "severity", "change", "device", "state", "since", "values", "tags", "reported", "count", "alarms",
+];
 
 /// Steps that one template may take.
 const FUEL: u64 = 200_000;
@@ -80,16 +86,15 @@ pub(crate) fn environment() -> Environment<'static> {
 /// # Errors
 /// Says what is wrong with a template.
 pub fn check(template: &str) -> Result<(), String> {
-    let checked = environment().template_from_str(template).map(|_| ());
-    checked.map_err(|error| reason(&error))
+    template_check::check(&environment(), template, &VARIABLES, Captures::Allowed)
 }
 
-pub(crate) fn reason(error: &minijinja::Error) -> String {
-    let line = error.line().map(|line| format!(" in line {line}")).unwrap_or_default();
-    format!(
-        "{}{line}",
-        error.detail().map_or_else(|| error.kind().to_string(), str::to_owned)
-    )
+/// Whether a template uses `count` or `alarms`. Otherwise it describes only the first alarm of a notification.
+pub fn covers_several_alarms(template: &str) -> bool {
+    let environment = environment();
+    let used = environment.template_from_str(template);
+    let used = used.map(|used| used.undeclared_variables(false)).unwrap_or_default();
+    used.contains("count") || used.contains("alarms")
 }
 
 impl Letter {
@@ -103,8 +108,13 @@ impl Letter {
             },
         };
         let subject = render(subject, own_subject(scene));
+        let subject = subject.replace(char::is_control, " ");
         let subject = subject.split_whitespace().collect::<Vec<_>>().join(" ");
+        let omits_alarms = scene.count > 1 && text.is_some_and(|text| !covers_several_alarms(text));
         let mut text = render(text, own_text(scene));
+        if omits_alarms {
+            text = format!("{text}\n\nAll alarms of this notification:\n{}", own_text(scene));
+        }
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
         Self {
             subject: subject.chars().take(SUBJECT_CHARS_MAX).collect(),
@@ -222,6 +232,30 @@ mod tests {
             let scene = Scene { change, ..scene(1) };
             assert_eq!(Letter::write_marked(&scene, Some(template), None).subject, expected);
         }
+    }
+
+    #[test]
+    fn the_variables_are_the_members_of_the_context() {
+        let context = serde_json::to_value(scene(1)).unwrap();
+        assert_eq!(context.as_object().unwrap().len(), VARIABLES.len());
+        assert!(VARIABLES.iter().all(|name| context.get(*name).is_some()));
+    }
+
+    #[test]
+    fn a_text_about_one_alarm_is_followed_by_the_others() {
+        let mut two = scene(2);
+        two.alarms.push(About {
+            device: "pump-8".into(),
+            ..two.first.clone()
+        });
+        let text = |template: &str| Letter::write(&two, None, Some(template)).text;
+        assert!(text("{{ device }} is hot").contains("pump-8: active"));
+        assert_eq!(text("{{ count }} are hot"), "2 are hot");
+    }
+
+    #[test]
+    fn a_subject_has_no_control_characters() {
+        assert_eq!(Letter::write(&scene(1), Some("a\0b\u{1b}"), None).subject, "a b");
     }
 
     #[test]

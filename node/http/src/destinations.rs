@@ -13,8 +13,8 @@ use futures::{stream, StreamExt as _};
 use node_base::audit::Told;
 use node_base::clock::now;
 use node_base::destinations::{Destination, Destinations, Place, WebhookFormat};
-use node_base::json_template;
 use node_base::route::{self, Note, Route};
+use node_base::{json_template, letter};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
@@ -207,8 +207,9 @@ pub fn require_level(context: &Context, key: &str) -> Result<(), Problem> {
     Err(Problem::new(Kind::ClusterConflict, detail))
 }
 
-fn check_body(context: &Context, template: &str) -> Result<(), Problem> {
-    json_template::check(template).map_err(|reason| Problem::new(Kind::InvalidBody, format!("body: {reason}")))?;
+fn check_body(context: &Context, template: &str, variables: &[&str]) -> Result<(), Problem> {
+    json_template::check(template, variables)
+        .map_err(|reason| Problem::new(Kind::InvalidBody, format!("body: {reason}")))?;
     require_level(context, "body")
 }
 
@@ -216,7 +217,7 @@ fn check_body(context: &Context, template: &str) -> Result<(), Problem> {
 pub fn check_webhook_action(context: &Context, action: &Notice, destination: &Destination) -> Result<(), Problem> {
     let Way::Webhook(name) = &action.way else { return Ok(()) };
     if let Some(template) = &action.body {
-        return check_body(context, template);
+        return check_body(context, template, &letter::VARIABLES);
     }
     if action.subject.is_none() && action.text.is_none() {
         return Ok(());
@@ -235,7 +236,9 @@ pub fn check_route(context: &Context, route: &Route) -> Result<(), Problem> {
         return Ok(());
     };
     let detail = match (&route.body, &destination.place, destination.format) {
-        (Some(template), Place::Webhook(_), _) => return check_body(context, template),
+        (Some(template), Place::Webhook(_), _) => {
+            return check_body(context, template, &json_template::ROUTE_VARIABLES)
+        }
         (Some(_), ..) => "body applies only to a webhook".to_owned(),
         (None, _, Some(format)) => format!(
             "body is missing: the format {} of {} covers only notifications of alarms",

@@ -14,6 +14,7 @@ use cluster::requests::alarms::ListNotices;
 use node_base::backend::Backend;
 use node_base::clock::{now, steps};
 use node_base::destinations::{Destination, Destinations, WebhookFormat};
+use node_base::letter::covers_several_alarms;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, Instant};
 use tokio_util::sync::CancellationToken;
@@ -292,7 +293,12 @@ fn parcels(mut dues: Vec<Due>, rules: &RuleHistory, format: Option<WebhookFormat
         if wait_ms > 0 && now < oldest.plus_millis(wait_ms) {
             continue;
         }
+        let body = action.and_then(|action| action.notice.body.as_deref());
         match format {
+            // One request would omit every alarm but the first.
+            _ if body.is_some_and(|body| !covers_several_alarms(body)) => {
+                parcels.extend(dues.into_iter().map(|due| Parcel::of(action, vec![due])));
+            }
             Some(WebhookFormat::Alertmanager) => {
                 parcels.extend(dues.chunks(TOGETHER_MAX).map(|part| Parcel::of(action, part.to_vec())));
             }
@@ -409,6 +415,14 @@ pub mod tests {
         assert_eq!(sizes("webhook/x", None, &[prompt]), [1, 1, 1]);
         assert_eq!(sizes("webhook/x", Some(WebhookFormat::Slack), &[prompt]), [3]);
         assert_eq!(sizes("webhook/x", Some(WebhookFormat::PagerDuty), &[slow]), [1, 1, 1]);
+    }
+
+    #[test]
+    fn a_body_about_one_alarm_is_sent_for_each() {
+        let one = r#"[{"webhook":"x","wait":"5s","body":"[{{ device }}, {{ tags.account }}]"}]"#;
+        let all = r#"[{"webhook":"x","wait":"5s","body":"{{ alarms }}"}]"#;
+        assert_eq!(sizes("webhook/x", None, &[one]), [1, 1, 1]);
+        assert_eq!(sizes("webhook/x", None, &[all]), [3]);
     }
 
     /// One rule gathers for an hour, and another one of the same destination does not.
