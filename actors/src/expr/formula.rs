@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::parse::{self, Bounds};
-use super::{Aggregate, BadExpr, Expr, Literal, Name, Node, Root, Subject, Unread, Value, Words};
+use super::{Aggregate, BadExpr, Comparison, Expr, Literal, Name, Node, Root, Subject, Unread, Value, Words};
 
 /// Numbers that are gathered in a window.
 #[derive(Clone, Debug, PartialEq)]
@@ -165,7 +165,34 @@ impl Expr {
     }
 }
 
+impl Expr {
+    /// Whether `other` is true whenever this is, as far as `AND`, `OR` and `IN` lists show. `false`: it is unknown.
+    pub fn implies(&self, other: &Self) -> bool {
+        self.0.implies(&other.0)
+    }
+}
+
 impl Node {
+    fn implies(&self, other: &Self) -> bool {
+        match (self, other) {
+            _ if self == other => true,
+            (_, Self::All(terms)) => terms.iter().all(|term| self.implies(term)),
+            (Self::Any(terms), _) => terms.iter().all(|term| term.implies(other)),
+            (Self::All(terms), _) => {
+                let is_alternative = matches!(other, Self::Any(others) if others.contains(self));
+                is_alternative || terms.iter().any(|term| term.implies(other))
+            }
+            (_, Self::Any(terms)) => terms.iter().any(|term| self.implies(term)),
+            (Self::In(value, items), Self::In(other, others)) => {
+                value == other && items.iter().all(|item| others.contains(item))
+            }
+            (Self::Compare(value, Comparison::Equal, item), Self::In(other, others)) => {
+                value == other && others.contains(item)
+            }
+            _ => false,
+        }
+    }
+
     /// Innermost first; what is put in is not looked at again.
     fn change(&mut self, change: &mut dyn FnMut(&mut Self)) {
         match self {

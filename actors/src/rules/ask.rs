@@ -39,6 +39,8 @@ pub enum RuleAsk {
     },
     /// As `Tend`; raised alarms also take the severity and the destinations of their edited rules.
     ApplyEdits,
+    /// As `Group`, with the end of the window. From [`crate::level::Level::GROUP_EVENT_TIME`] on.
+    GroupAt(GroupVerdict, Timestamp),
 }
 
 /// What `ask` changes; see [`follow`] for what time does.
@@ -61,7 +63,8 @@ pub fn decide(
             }
             return Ok(Vec::from_iter(known.then(|| Event::NoticesSettled(settled.clone()))));
         }
-        RuleAsk::Group(verdict) => return Ok(judge_group(verdict, (key, state), policy, now)),
+        RuleAsk::Group(verdict) => return Ok(judge_group(verdict, None, (key, state), policy, now)),
+        RuleAsk::GroupAt(verdict, end) => return Ok(judge_group(verdict, Some(*end), (key, state), policy, now)),
         RuleAsk::ApplyEdits => return Ok(apply_edits((key, state), policy, now)),
         RuleAsk::Clear { rule, by, note } => (rule, Change::Cleared, by, note),
         RuleAsk::Acknowledge { rule, by, note } => (rule, Change::Acknowledged, by, note),
@@ -107,6 +110,7 @@ fn apply_edits((key, state): (&DeviceKey, &DeviceState), policy: &Policy, now: T
 
 fn judge_group(
     verdict: &GroupVerdict,
+    window_end: Option<Timestamp>,
     (key, state): (&DeviceKey, &DeviceState),
     policy: &Policy,
     now: Timestamp,
@@ -119,7 +123,7 @@ fn judge_group(
     let (mut state, mut memo) = (state.clone(), Memo::default());
     let mut judge = Judge::new(&mut memo, (key, &mut state), (rules, &policy.steps), now);
     if !verdict.is_gone {
-        judge.apply_group_verdict(rule, verdict);
+        judge.apply_group_verdict(rule, verdict, window_end);
     } else if judge.track(&rule.name).is_some() {
         judge.leave(&rule.name, "no device is in the group any more");
     }

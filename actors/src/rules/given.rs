@@ -9,6 +9,7 @@ use super::action::{self, Action};
 use super::{Doubts, Severity, SkipCounters};
 use crate::event_time::TimeSource;
 use crate::expr::{Expr, Gathered, Name, Root, Words};
+use crate::time::Timestamp;
 use crate::wire::duration;
 
 /// Rules that remember something of one device; others pass it over.
@@ -142,6 +143,8 @@ pub struct Rule {
     pub doubts: Doubts,
     /// Earlier revisions, the newest first, and whether their windows and timers still hold.
     pub(super) predecessors: Vec<(u64, bool)>,
+    /// The last known edit after which `where` may exclude messages that it selected before; 0: there was none.
+    pub(super) narrowed_at: Timestamp,
     /// Readings that this node could not evaluate.
     pub unevaluated: SkipCounters,
 }
@@ -366,6 +369,7 @@ impl Rule {
             aside: AtomicBool::new(false),
             doubts: Doubts::default(),
             predecessors: Vec::new(),
+            narrowed_at: Timestamp(0),
             unevaluated: SkipCounters::default(),
         };
         Ok((given.mode != Mode::Off).then_some(rule))

@@ -107,6 +107,10 @@ impl GroupWindow {
             let one = Sums::of(self.to, f64::from(u8::from(track.head.until.is_some())));
             return Some((group, vec![Some(one); self.gathered as usize]));
         }
+        // With `late`, windows from before the device's first reading are evaluated after that reading.
+        if self.to <= track.head.began_at && track.head.revision == self.revision {
+            return None;
+        }
         let is_within = |pane: &&Pane| self.from <= pane.begin && pane.begin < self.to;
         let panes = track.panes.iter().filter(is_within);
         // What was gathered for another definition is about something else.

@@ -8,14 +8,20 @@ use super::given::Window;
 use super::{GroupWindow, Rule, Track, Tracks};
 use crate::expr::Expr;
 use crate::level::Level;
+use crate::time::Timestamp;
 
 /// Earlier revisions that a rule remembers.
 const PREDECESSORS_MAX: usize = 16;
 
 impl Rule {
-    /// Marks it as the revision that replaces `previous`.
+    /// Marks it as the revision that replaced `previous` at `edited_at`.
     #[must_use]
-    pub fn replacing(mut self, previous: &Self) -> Self {
+    pub fn replacing(mut self, previous: &Self, edited_at: Timestamp) -> Self {
+        let includes_previous = |new: &Expr| previous.seen.as_ref().is_some_and(|old| old.implies(new));
+        self.narrowed_at = match self.seen.as_ref().is_none_or(includes_previous) {
+            true => previous.narrowed_at,
+            false => edited_at,
+        };
         let is_same = self.gathers_like(previous);
         let earlier = previous.predecessors.iter().copied();
         let all = std::iter::once((previous.revision, true)).chain(earlier);

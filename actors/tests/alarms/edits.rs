@@ -12,7 +12,7 @@ impl Story {
         let rule = Rule::read(&previous.name, revision, &text.to_string());
         let rule = rule.unwrap().unwrap();
         let rule = match knows_previous {
-            true => rule.replacing(&previous),
+            true => rule.replacing(&previous, self.now),
             false => rule,
         };
         let book = Book::new(revision, [(TenantId::DEFAULT, Arc::new(rule))]);
@@ -123,6 +123,32 @@ fn a_narrowed_condition_clears_the_alarms_of_excluded_devices() {
             false => story.ask(Command::Rules(RuleAsk::ApplyEdits)),
         }
         assert_eq!(story.changes(), ["raised", "cleared"]);
+    }
+}
+
+#[test]
+fn excluding_messages_clears_open_alarms_and_including_more_does_not() {
+    for (before, after, is_cleared) in [
+        ("", "stream = 'b'", true),
+        ("stream IN ('a', 'b')", "stream = 'b'", true),
+        ("body.t > 0", "body.t > 0 AND stream = 'b'", true),
+        ("stream = 'a'", "", false),
+        ("stream = 'a'", "stream = 'a' AND id = 'pump-1'", false),
+        ("stream = 'a'", "stream = 'a' OR stream = 'b'", false),
+        ("stream = 'a'", "stream IN ('a', 'b')", false),
+        ("body.t > 0 AND stream = 'a'", "stream = 'a'", false),
+    ] {
+        let mut story = Story::of("hot", with(&hot(), "where", json!(before)));
+        story.tell("a", json!({ "t": 95 }), None);
+        story.wait(SEC);
+        let edited = with(&hot(), "where", json!(after));
+        story.apply_edit(edited.clone());
+        assert_eq!(story.alarm().is_none(), is_cleared, "{before} to {after}");
+        // An alarm of the new revision survives the next edit.
+        story.tell("b", json!({ "t": 95 }), None);
+        story.wait(SEC);
+        story.apply_edit(with(&edited, "about", json!("pumps")));
+        assert!(story.alarm().is_some(), "{before} to {after}");
     }
 }
 
@@ -342,5 +368,27 @@ fn senml_records_are_named_by_index() {
         let mut story = Story::of("hot", json!({ "raise": raise }));
         story.tell("", pack.clone(), None);
         assert_eq!(story.changes(), ["raised"], "{raise}");
+    }
+}
+
+#[test]
+fn an_event_time_window_that_an_outage_left_empty_raises_no_alarm() {
+    let rule = json!({ "time": "device", "late": "10s", "window": { "tumbling": "1m" }, "raise": "count() < 1" });
+    let (end, duration_ms) = (Timestamp(START + 60 * MIN + SEC), 60 * MIN);
+    let outages = Outages {
+        leaderless: Outage { end, duration_ms },
+        ..Outages::NONE
+    };
+    // The first window after the outage ends 119 s after it, and is evaluated `late` after that.
+    for (clock_lag_ms, quiet_ms, raised_ms) in [(0, 128 * SEC, 129 * SEC), (120 * MIN, 69 * SEC, 70 * SEC)] {
+        let mut story = Story::of("quiet", rule.clone());
+        story.tell("", json!({ "t": 20 }), Some(Timestamp(START - clock_lag_ms)));
+        for (after_ms, is_raised) in [(0, false), (quiet_ms, false), (raised_ms, true)] {
+            let device = (&story.key, &mut story.state);
+            let rules = (&*story.rules, &Steps::default());
+            let at = end.plus_millis(after_ms);
+            follow_after_outages(&outages, &mut story.memo, device, (&[], true), rules, at);
+            assert_eq!(story.alarm().is_some(), is_raised, "{clock_lag_ms}, {after_ms}");
+        }
     }
 }

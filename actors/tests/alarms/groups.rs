@@ -154,6 +154,8 @@ fn a_trial_finds_the_alarms_that_a_site_had() {
         json!({ "per": "tags.site", "window": { "tumbling": "2m" }, "raise": "avg(body.t) > 50" }),
         json!({ "per": "tags.site", "window": { "hopping": ["3m", "1m"] }, "raise": "max(body.t) > 85", "hold": "90s" }),
         json!({ "per": "tags.site", "window": { "tumbling": "1m" }, "raise": "count() < 2" }),
+        json!({ "per": "tags.site", "time": "device", "window": { "tumbling": "1m" }, "raise": "count() < 1" }),
+        json!({ "per": "tags.site", "time": "device", "window": { "tumbling": "2m" }, "raise": "last(body.t) > 50" }),
         json!({ "per": "tags.site", "silent": "10m", "raise": "share(silent) >= 0.5" }),
     ] {
         let mut fleet = Fleet::of(&rule);
@@ -171,19 +173,21 @@ fn a_trial_finds_the_alarms_that_a_site_had() {
             if std::mem::replace(&mut judged, window.clone()) != window {
                 fleet.judge();
             }
-            let changes = fleet.north.changes().into_iter();
-            live.extend(
-                changes
-                    .filter(|change| ["raised", "cleared"].contains(change))
-                    .map(|_| now),
-            );
+            live.extend(fleet.north.events.drain(..).filter_map(|event| match event {
+                Event::AlarmChanged(changed) if changed.change == Change::Raised => changed.alarm.raised_at,
+                Event::AlarmChanged(changed) if changed.change == Change::Cleared => changed.alarm.ended_at,
+                _ => None,
+            }));
             for (device, trial) in trials.iter_mut().enumerate().filter(|_| second % 60 == 30) {
                 let Some(t) = heat(device, second / 60) else { continue };
-                fleet.all[device].heat(t);
+                // Within the default `late`, and some of them in the previous minute.
+                let device_time = Some(now.minus_millis(device as u64 * 20 * SEC));
+                fleet.all[device].tell("", json!({ "t": t }), device_time);
                 let body = json!({ "t": t }).to_string().into_bytes();
                 trial.tell(
                     Telemetry {
                         body,
+                        device_time,
                         ..Telemetry::default()
                     },
                     now,
@@ -227,6 +231,40 @@ fn a_group_orders_readings_by_event_time_and_counts_a_backlog_as_late() {
     fleet.judge();
     let alarm = fleet.north.alarm().unwrap();
     let expected = (Timestamp(START + MIN), Some(Timestamp(START + 2 * MIN)));
+    assert_eq!((alarm.since, alarm.raised_at), expected);
+}
+
+#[test]
+fn a_group_has_no_empty_window_before_its_first_reading() {
+    let mut fleet = Fleet::of(&json!({
+        "per": "tags.site", "time": "device", "window": { "tumbling": "1m" }, "raise": "count() < 1",
+    }));
+    fleet.wait(10 * SEC);
+    fleet.all[0].heat(20.0);
+    fleet.wait(52 * SEC);
+    for expected in [&[][..], &[][..], &["raised"][..]] {
+        fleet.judge();
+        assert_eq!(fleet.north.changes(), expected);
+        fleet.wait(MIN);
+    }
+}
+
+#[test]
+fn delayed_windows_of_a_group_keep_their_event_times() {
+    let mut north = Fleet::of(&json!({
+        "per": "tags.site", "time": "device", "window": { "tumbling": "1m" }, "raise": "avg(body.t) > 50", "hold": "2m",
+    }))
+    .north;
+    north.wait(30 * MIN);
+    for (minute, t) in (1..).zip([90.0, 20.0, 90.0, 90.0, 90.0]) {
+        let end = Timestamp(START + minute * MIN);
+        let sums = [Some(Sums::of(end, t))];
+        let verdict = GroupVerdict::of(&north.rules.all[0], "north", &sums, &north.rules.tables);
+        north.ask(Command::Rules(RuleAsk::GroupAt(verdict, end)));
+    }
+    assert_eq!(north.changes(), ["began", "passed", "began", "raised"]);
+    let alarm = north.alarm().unwrap();
+    let expected = (Timestamp(START + 3 * MIN), Some(Timestamp(START + 5 * MIN)));
     assert_eq!((alarm.since, alarm.raised_at), expected);
 }
 

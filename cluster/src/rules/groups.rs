@@ -9,6 +9,7 @@ use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::CallError;
 use actors::rules::{group_id, GroupVerdict, Rule, RuleAsk, Rules};
+use actors::time::Timestamp;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 
 use super::window_queue::{PendingWindow, WindowQueue};
@@ -28,8 +29,16 @@ const AT_ONCE: usize = 16;
 /// nothing.
 pub async fn run(cluster: Cluster) {
     let mut evaluator = None;
+    // On every node, because any may become the leader.
+    let mut available_since = cluster.clock().now();
     loop {
         crate::grid::sleep(TICK).await;
+        let mut shards = (0..cluster.shard_count()).map(ShardId);
+        if !cluster.caught_up() || shards.any(|shard| cluster.leader(shard).is_none()) {
+            available_since = cluster.clock().now();
+        }
+        // The clock may have been set back.
+        available_since = available_since.min(cluster.clock().now());
         let leads = cluster.leader(ShardId::CATALOG) == Some(cluster.running.me.node) && cluster.caught_up();
         let Some(catalog) = cluster.running.service.catalog.get().filter(|_| leads) else {
             evaluator = None;
@@ -42,7 +51,7 @@ pub async fn run(cluster: Cluster) {
             }
         }
         if let Some(evaluator) = &mut evaluator {
-            evaluator.round(&cluster).await;
+            evaluator.round(&cluster, &mut available_since).await;
             evaluator.record(&cluster, catalog).await;
         }
     }
@@ -65,7 +74,8 @@ impl GroupEvaluator {
         }
     }
 
-    async fn round(&mut self, cluster: &Cluster) {
+    /// `available_since`: the end of the last known outage of any shard. A shard that does not answer advances it.
+    async fn round(&mut self, cluster: &Cluster, available_since: &mut Timestamp) {
         let book = cluster.policy().get().rules;
         let rules = book
             .enabled_tenants()
@@ -75,9 +85,10 @@ impl GroupEvaluator {
         let mut unavailable = BTreeSet::new();
         for (tenant, rules, rule) in rules.filter(|(_, _, rule)| rule.per.is_some() && !rule.is_aside()) {
             let at = (tenant, rule.name.clone());
-            let known = former.remove(&at).filter(|queue| queue.revision == rule.revision);
+            let now = cluster.clock().now();
+            let known = former.remove(&at).map(|queue| queue.migrated(rule, now));
             let mut queue = known.unwrap_or_else(|| WindowQueue::new(rule.revision, None));
-            if queue.extend(rule, cluster.clock().now(), cluster.shard_count()) {
+            if queue.extend(rule, now, cluster.shard_count()) {
                 tracing::warn!(
                     rule = rule.name,
                     "too many windows of a group rule are pending; some are skipped"
@@ -86,8 +97,19 @@ impl GroupEvaluator {
             for pending in &mut queue.pending {
                 collect(cluster, tenant, pending, &mut unavailable).await;
             }
+            if !unavailable.is_empty() {
+                *available_since = cluster.clock().now();
+            }
+            let complete_since = queue.reset_at.max(*available_since);
             while let Some(oldest) = queue.pending.front().filter(|oldest| oldest.missing.is_empty()) {
-                if let Err(error) = evaluate(cluster, (tenant, rules, rule), oldest, &mut queue.raised).await {
+                let evaluated = evaluate(
+                    cluster,
+                    (tenant, rules, rule),
+                    oldest,
+                    complete_since,
+                    &mut queue.raised,
+                );
+                if let Err(error) = evaluated.await {
                     tracing::debug!(rule = rule.name, %error, "failed to evaluate a group rule; retrying");
                     break;
                 }
@@ -144,6 +166,7 @@ async fn evaluate(
     cluster: &Cluster,
     (tenant, rules, rule): (TenantId, &Rules, &Rule),
     pending: &PendingWindow,
+    complete_since: Timestamp,
     raised: &mut BTreeSet<String>,
 ) -> Result<(), CallError> {
     let (groups, alarmed) = (&pending.sums.groups, &pending.sums.alarmed);
@@ -158,9 +181,8 @@ async fn evaluate(
     if rule.silent_ms.is_none() && rules.restore.overlaps_outage(window, cluster.clock().now()) {
         return Ok(());
     }
-    let mut verdicts: Vec<GroupVerdict> = groups
-        .iter()
-        .filter(|(_, sums)| !pending.is_late || sums.iter().any(Option::is_some))
+    let mut verdicts: Vec<GroupVerdict> = pending
+        .conclusive_groups(complete_since)
         .map(|(group, sums)| GroupVerdict::of(rule, group, sums, &rules.tables))
         .collect();
     let raises = verdicts.iter().filter(|verdict| verdict.raise == Some(true));
@@ -168,9 +190,13 @@ async fn evaluate(
     verdicts.retain(|verdict| raised.contains(&verdict.group) || alarmed.contains(&verdict.group));
     let gone = alarmed.iter().filter(|group| !groups.contains_key(*group));
     verdicts.extend(gone.map(|group| GroupVerdict::gone(&rule.name, group)));
+    let has_event_time = rule.time.is_some() && cluster.level() >= Level::GROUP_EVENT_TIME;
     let calls = verdicts.into_iter().map(|verdict| async move {
         let group = DeviceKey::new(tenant, group_id(&verdict.rule, &verdict.group));
-        let command = Command::Rules(RuleAsk::Group(verdict));
+        let command = Command::Rules(match has_event_time {
+            true => RuleAsk::GroupAt(verdict, window.1),
+            false => RuleAsk::Group(verdict),
+        });
         cluster.call(&group, command, DEADLINE).await.map(drop)
     });
     stream::iter(calls).buffer_unordered(AT_ONCE).try_collect::<()>().await

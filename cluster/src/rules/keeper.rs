@@ -15,7 +15,7 @@ use futures::{stream, StreamExt as _};
 use tokio::sync::oneshot;
 
 use crate::api::DeviceQuery;
-use crate::catalog::{DefinitionKey, DefinitionKind, Definitions};
+use crate::catalog::{Definition, DefinitionKey, DefinitionKind, Definitions};
 use crate::requests::barrier;
 use crate::shard::reads;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
@@ -49,8 +49,8 @@ impl Library {
     }
 
     pub fn read_tables(&mut self, all: &Definitions) {
-        keep(&mut self.tables, all, DefinitionKind::Table, |_, _, text, _| {
-            Table::read(text).map(Some)
+        keep(&mut self.tables, all, DefinitionKind::Table, |_, definition, _| {
+            Table::read(&definition.text).map(Some)
         });
     }
 
@@ -60,10 +60,10 @@ impl Library {
             &mut self.rules,
             all,
             DefinitionKind::Rule,
-            |name, revision, text, previous| {
-                let rule = Rule::read(name, revision, text)?;
+            |name, definition, previous| {
+                let rule = Rule::read(name, definition.revision, &definition.text)?;
                 Ok(rule.map(|rule| match previous {
-                    Some(previous) => rule.replacing(previous),
+                    Some(previous) => rule.replacing(previous, definition.changed),
                     None => rule,
                 }))
             },
@@ -95,7 +95,7 @@ fn keep<T>(
     read: &mut Read<T>,
     all: &Definitions,
     kind: DefinitionKind,
-    parse: impl Fn(&str, u64, &str, Option<&T>) -> Result<Option<T>, String>,
+    parse: impl Fn(&str, &Definition, Option<&T>) -> Result<Option<T>, String>,
 ) {
     let known: BTreeSet<&DefinitionKey> = all.all(kind).map(|(at, _)| at).collect();
     read.retain(|at, _| known.contains(at));
@@ -107,7 +107,7 @@ fn keep<T>(
             continue;
         }
         let previous = read.get(at).and_then(|(_, previous)| previous.as_deref());
-        let parsed = parse(&at.2, definition.revision, &definition.text, previous).unwrap_or_else(|reason| {
+        let parsed = parse(&at.2, definition, previous).unwrap_or_else(|reason| {
             tracing::warn!(
                 kind = kind.name(),
                 name = at.2,

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use actors::id::ShardId;
 use actors::rules::{GroupWindow, Rule};
+use actors::sums::Sums;
 use actors::time::Timestamp;
 
 use crate::api::GroupSums;
@@ -21,6 +22,16 @@ pub struct PendingWindow {
     pub is_late: bool,
 }
 
+impl PendingWindow {
+    /// The groups that get a verdict. An empty window is evaluated only if it began at or after `complete_since`:
+    /// before that, an outage or an edit may be the reason why it is empty.
+    pub fn conclusive_groups(&self, complete_since: Timestamp) -> impl Iterator<Item = (&String, &Vec<Option<Sums>>)> {
+        let is_complete = !self.is_late && self.window.from >= complete_since;
+        let groups = self.sums.groups.iter();
+        groups.filter(move |(_, sums)| is_complete || sums.iter().any(Option::is_some))
+    }
+}
+
 pub struct WindowQueue {
     /// Of the rule's definition.
     pub revision: u64,
@@ -30,6 +41,8 @@ pub struct WindowQueue {
     pub pending: VecDeque<PendingWindow>,
     /// Groups for which an alarm was raised after the sums of a pending window were read.
     pub raised: BTreeSet<String>,
+    /// When an edit last discarded the sums of the devices.
+    pub reset_at: Timestamp,
 }
 
 impl WindowQueue {
@@ -39,6 +52,19 @@ impl WindowQueue {
             evaluated,
             pending: VecDeque::new(),
             raised: BTreeSet::new(),
+            reset_at: Timestamp(0),
+        }
+    }
+
+    /// The queue for the current revision of the rule. An edit that keeps the devices' sums keeps the pending windows.
+    pub fn migrated(self, rule: &Rule, now: Timestamp) -> Self {
+        let revision = rule.revision;
+        match rule.shares_state_with(self.revision) {
+            Some(true) => Self { revision, ..self },
+            _ => Self {
+                reset_at: now,
+                ..Self::new(revision, None)
+            },
         }
     }
 
@@ -123,6 +149,34 @@ mod tests {
                 (ends.len(), ends[0], ends[WINDOWS_MAX - 1]),
                 (WINDOWS_MAX, 110, now - 5)
             );
+        }
+    }
+
+    #[test]
+    fn an_empty_window_is_evaluated_only_if_it_began_after_the_outage() {
+        let mut queue = WindowQueue::new(1, None);
+        queued(&mut queue, WINDOWED, 105);
+        let pending = &mut queue.pending[0];
+        let reading = Some(Sums::of(Timestamp(95_000), 1.0));
+        pending.sums.groups = [("empty".to_owned(), vec![]), ("heard".to_owned(), vec![reading])].into();
+        for (outage_end, expected) in [(90_000, &["empty", "heard"][..]), (90_001, &["heard"][..])] {
+            let groups = pending.conclusive_groups(Timestamp(outage_end));
+            assert_eq!(groups.map(|(name, _)| name.as_str()).collect::<Vec<_>>(), expected);
+        }
+    }
+
+    #[test]
+    fn pending_windows_survive_an_edit_that_keeps_the_sums() {
+        let (first, now) = (Rule::read("r", 1, WINDOWED).unwrap().unwrap(), Timestamp(106_000));
+        for (text, expected) in [
+            (WINDOWED.replace("50", "60"), (1, Timestamp(0))),
+            (WINDOWED.replace("body.t", "body.p"), (0, now)),
+        ] {
+            let mut queue = WindowQueue::new(1, None);
+            queued(&mut queue, WINDOWED, 105);
+            let edited = Rule::read("r", 2, &text).unwrap().unwrap().replacing(&first, now);
+            let queue = queue.migrated(&edited, now);
+            assert_eq!((queue.pending.len(), queue.reset_at), expected, "{text}");
         }
     }
 

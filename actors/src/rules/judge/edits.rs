@@ -83,6 +83,11 @@ impl<'a> Judge<'a> {
 
     fn migrate_alarm(&mut self, rule: &Rule) {
         let Some(alarm) = self.alarm(&rule.name) else { return };
+        // The messages that raised it may be excluded now, and then none would clear it.
+        let is_older = alarm.steps.first().is_some_and(|step| step.at < rule.narrowed_at);
+        if is_older && rule.silent_ms.is_none() && alarm.over_at.is_none() {
+            return self.end_alarm(&rule.name, "", "the rule was edited, and selects other messages");
+        }
         let goes_live = alarm.shadow && !rule.shadow;
         let updated = |alarm: &Alarm| Alarm {
             severity: rule.severity,

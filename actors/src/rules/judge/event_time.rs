@@ -133,7 +133,12 @@ impl Judge<'_> {
     /// When the watermark will reach `target` by the server's clock; `None`: it has.
     pub(super) fn watermark_due(&self, rule: &Rule, head: &Head, target: Timestamp) -> Option<Timestamp> {
         if is_group(&self.key.device) {
-            return self.left(target, rule.group_times().2 + GROUP_VERDICT_GRACE_MS);
+            // The verdicts on windows that waited for a shard arrive one after another.
+            let began = self.alarm(&rule.name).and_then(|alarm| alarm.steps.first());
+            let catch_up = began.and_then(|step| self.left(step.at, GROUP_VERDICT_GRACE_MS));
+            return self
+                .left(target, rule.group_times().2 + GROUP_VERDICT_GRACE_MS)
+                .max(catch_up);
         }
         let Some((newest, heard_at)) = head.newest.zip(head.heard_at) else {
             return (target > self.now).then_some(target);
@@ -146,13 +151,15 @@ impl Judge<'_> {
 
     /// When the watermark will next reach a window end, a buffered reading or the end of a hold.
     pub(super) fn event_time_due(&self, rule: &Rule, head: &Head) -> Option<Timestamp> {
+        let due = |target: Timestamp| self.watermark_due(rule, head, target).unwrap_or(self.now);
         let next = match rule.window {
             _ if rule.per.is_some() || rule.is_immediate() => None,
-            Window::Hopping { .. } => head.until,
-            _ => self.next_buffer_deadline(rule, head),
+            Window::Hopping { size_ms, .. } => head
+                .until
+                .map(|end| self.window_due(rule, head, end, size_ms).unwrap_or(self.now)),
+            _ => self.next_buffer_deadline(rule, head).map(due),
         };
-        let target = next.into_iter().chain(self.hold_end(rule)).min()?;
-        Some(self.watermark_due(rule, head, target).unwrap_or(self.now))
+        next.into_iter().chain(self.hold_end(rule).map(due)).min()
     }
 
     /// Evaluates everything that the watermark has reached.
@@ -214,10 +221,11 @@ impl Judge<'_> {
         }
     }
 
-    /// Applies the verdict on a group's latest window.
-    pub fn apply_group_verdict(&mut self, rule: &Rule, verdict: &GroupVerdict) {
+    /// Applies the verdict on a group's window. Without `window_end`, that is the latest one.
+    pub fn apply_group_verdict(&mut self, rule: &Rule, verdict: &GroupVerdict, window_end: Option<Timestamp>) {
+        let end = window_end.unwrap_or_else(|| GroupWindow::latest(rule, self.now).to);
         match rule.time {
-            Some(_) => self.apply_at(rule, verdict.into(), GroupWindow::latest(rule, self.now).to),
+            Some(_) => self.apply_at(rule, verdict.into(), end),
             None => self.live(rule, verdict.into()),
         }
     }

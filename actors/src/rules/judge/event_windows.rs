@@ -99,7 +99,7 @@ impl Judge<'_> {
         let (first, open_end) = (head.until, first_open_end(rule, &head, hop_ms));
         let newest_end = pane_begin(head.newest.unwrap_or_default(), hop_ms).plus_millis(hop_ms);
         while let Some(end) = head.until {
-            if end >= open_end && self.watermark_due(rule, &head, end).is_some() {
+            if end >= open_end && self.window_due(rule, &head, end, size_ms).is_some() {
                 break;
             }
             let window = (end.minus_millis(size_ms), end);
@@ -108,13 +108,19 @@ impl Judge<'_> {
             };
             // A window that reaches past the device's data is incomplete, and missing data never clears an alarm.
             let is_conclusive = end <= newest_end || verdict.raise == Some(true);
-            if is_conclusive && !self.is_lost_in_outage(rule, window) {
+            // A window that is empty because of an outage says nothing about the device.
+            let outage_end = self.outages.overlapping(window).filter(|_| is_empty);
+            if is_conclusive && outage_end.is_none() && !self.is_lost_in_outage(rule, window) {
                 self.apply_at(rule, verdict, end);
             }
             let next_pane = self.panes(rule).iter().find(|pane| pane.begin >= end);
             let next_begin = next_pane.map(|pane| pane.begin).filter(|_| is_empty);
-            head.until = next_begin
-                .or((!is_empty).then_some(end))
+            let after_outage = outage_end.map(|at| end.max(pane_begin(at, hop_ms)));
+            let begins = [next_begin, after_outage, (!is_empty).then_some(end)];
+            head.until = begins
+                .into_iter()
+                .flatten()
+                .min()
                 .map(|begin| begin.plus_millis(hop_ms));
         }
         let kept_from = open_end.min(head.until.unwrap_or(open_end)).minus_millis(size_ms);
@@ -122,6 +128,19 @@ impl Judge<'_> {
         if head.until != first || has_expired {
             self.move_to(rule, head, Some((kept_from, None)));
         }
+    }
+
+    /// When the window that ends at `end` is evaluated if no reading arrives; `None`: now. After an outage, an empty
+    /// window also waits for the device to reconnect and upload its backlog.
+    pub(super) fn window_due(&self, rule: &Rule, head: &Head, end: Timestamp, size_ms: u64) -> Option<Timestamp> {
+        let window = end.minus_millis(size_ms)..end;
+        let due = self.watermark_due(rule, head, end);
+        if self.panes(rule).iter().any(|pane| window.contains(&pane.begin)) {
+            return due;
+        }
+        let outages = self.outages.after(head.heard_at.unwrap_or_default());
+        let graces = outages.map(|outage| self.left(outage.end, outage.grace_ms(size_ms + rule.lateness_ms())));
+        due.max(graces.max().flatten())
     }
 
     /// Whether a window overlaps the outage before a restore, and the device has uploaded nothing from that time.

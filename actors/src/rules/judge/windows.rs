@@ -75,6 +75,14 @@ impl Judge<'_> {
         head.heard_at = Some(self.now);
         head.newest = Some(head.newest.map_or(at, |newest| newest.max(at)));
         head.untimely.early = head.untimely.early.saturating_add(is_early.into());
+        if rule.per.is_some() {
+            // The device is a member of its group in the windows that end after `began_at`.
+            let first = if begin < from { self.now } else { begin };
+            head.began_at = match self.track(&rule.name) {
+                Some(_) => head.began_at.min(first),
+                None => first,
+            };
+        }
         if begin < from {
             if is_new {
                 self.move_to(rule, head, Some((Timestamp(u64::MAX), None)));

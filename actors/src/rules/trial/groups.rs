@@ -69,7 +69,10 @@ impl Trial {
         };
         let mut at = judged_after(rule, self.part.shown_until);
         self.part.shown_until = self.part.shown_until.max(until);
-        let newest = self.track(rule).and_then(|track| Some(track.panes.last()?.begin));
+        // A device whose readings were all late has no pane, and is still a member of its group.
+        let newest = self
+            .track(rule)
+            .map(|track| track.panes.last().map_or(track.head.began_at, |pane| pane.begin));
         let Some((tracks, newest)) = self.state.rules.as_deref().zip(newest) else {
             return;
         };
@@ -78,7 +81,7 @@ impl Trial {
             if newest < window.from {
                 return;
             }
-            let sums = window.part(tracks).filter(|(_, sums)| !sums.is_empty());
+            let sums = window.part(tracks);
             self.part.windows.extend(sums.map(|(_, sums)| (at, sums)));
             at = judged_after(rule, at);
         }
@@ -100,7 +103,7 @@ impl Trial {
         self.wait(at);
         let group = (&self.key, &mut self.state);
         let mut judge = Judge::new(&mut self.memo, group, (&self.rules, &self.steps), at);
-        judge.apply_group_verdict(rule, verdict);
+        judge.apply_group_verdict(rule, verdict, None);
         let events = judge.events;
         self.note(events);
     }
