@@ -241,7 +241,11 @@ def mail() -> None:
     assert error.startswith("delivered, except to") and "and 1 more" in error, error
     assert list(ascii_box.mails) == ["john"], ascii_box.mails
     destination("ops", f"smtp://localhost:{port}", f'{keys}\nca_file = "{CLUSTER["ca"]}"')
-    rule("hot", {"raise": "body.t > 80", "then": [{"email": "ops", "wait": "0s"}]})
+    hot = {"raise": "body.t > ref.limits.max", "then": [{"email": "ops", "wait": "0s"}]}
+    [warning] = rule("hot", hot)["warnings"]
+    assert 'no table "limits"' in warning, warning
+    assert http("PUT", "/api/v1/tables/limits", b'[{"max": 80}]')[0] == 200
+    assert "warnings" not in rule("hot", hot)
     send(register("pump"), b'{"t": 95}')
     message = eventually("the good recipient gets it", lambda: box.mails.get("duty"))[0]
     assert (message["Subject"], message["MIME-Version"]) == ("[warning] hot: pump", "1.0"), message.as_string()

@@ -384,6 +384,12 @@ impl Rule {
         })
     }
 
+    /// The tables in which its expressions look up values.
+    pub fn table_names(&self) -> BTreeSet<String> {
+        let lookups = self.names().into_iter().filter(|name| name.root == Root::Table);
+        lookups.filter_map(|name| name.steps.into_iter().next()).collect()
+    }
+
     pub fn is_aside(&self) -> bool {
         self.aside.load(Ordering::Relaxed)
     }

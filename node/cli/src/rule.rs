@@ -77,6 +77,10 @@ pub async fn run(command: RuleCommand, output: Output) -> Result<(), Failure> {
             })?;
             let body = Some((JSON, Value::Object(rule)));
             let answer = call(&target, Method::PUT, &path(&name, ""), vec![], body).await?;
+            let warnings = answer.body["warnings"].as_array().into_iter().flatten();
+            for warning in warnings.filter_map(Value::as_str) {
+                output::warn(&format!("warning: {warning}"));
+            }
             match output {
                 Output::Json => output::json(&answer.body),
                 Output::Table => output::line(&format!(

@@ -37,6 +37,9 @@ pub struct RuleView {
     /// Not in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watch: Option<RuleWatchView>,
+    /// Problems that did not prevent storing the rule, such as a missing table. Only in the response to a PUT.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warnings: Option<Vec<String>>,
 }
 
 /// How devices are watched, as the nodes say that can be reached.
@@ -83,6 +86,7 @@ fn rule_view(name: &str, definition: &Definition) -> RuleView {
         by: definition.changed_by.clone(),
         rule: serde_json::from_str(&definition.text).unwrap_or_default(),
         watch: None,
+        warnings: None,
     }
 }
 
@@ -121,7 +125,7 @@ fn table_view(name: &str, definition: &Definition) -> TableView {
 /// A rule as it was written, or as it was told.
 pub fn given(body: &Body) -> Result<String, Problem> {
     let mut given: Map<String, Value> = body.object(&[JSON])?;
-    for told in ["name", "updated_at", "by", "watch"] {
+    for told in ["name", "updated_at", "by", "watch", "warnings"] {
         given.remove(told);
     }
     Ok(Value::Object(given).to_string())
@@ -163,12 +167,27 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
     let text = given(&body)?;
     let name = name.into_inner();
     check(&context, &name, &text)?;
+    let warnings = read(&name, &text)?.map(|rule| missing_tables(&context, &rule));
     let if_revision = expected_revision(&context, &name)?;
     let definition = define(&context, (DefinitionKind::Rule, name.clone()), text, if_revision).await?;
     let tag = (ETAG, etag::text(definition.revision));
-    Ok(HttpResponse::Ok()
-        .insert_header(tag)
-        .json(rule_view(&name, &definition)))
+    Ok(HttpResponse::Ok().insert_header(tag).json(RuleView {
+        warnings: warnings.filter(|warnings| !warnings.is_empty()),
+        ..rule_view(&name, &definition)
+    }))
+}
+
+/// One warning for each table that the rule names and the tenant lacks. The table may be put later.
+fn missing_tables(context: &Context, rule: &Rule) -> Vec<String> {
+    let definitions = context.app.backend.definitions();
+    let is_missing = |table: &String| {
+        let key = (context.tenant, DefinitionKind::Table, table.clone());
+        definitions.get(&key).is_none()
+    };
+    let warning = |table: String| {
+        format!("there is no table {table:?}, so its values are NULL; create it with `holdfast table put {table} FILE`")
+    };
+    rule.table_names().into_iter().filter(is_missing).map(warning).collect()
 }
 
 /// The revision that a conditional request expects of a rule; 0: the rule must not exist.
