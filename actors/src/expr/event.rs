@@ -2,7 +2,7 @@
 
 use serde_json::Value as Json;
 
-use super::{Expr, Name, Root, Subject, Unread, Value};
+use super::{Expr, Name, NullKind, Root, Subject, Unread, Value};
 
 struct EventFacts<'a>(&'a Json);
 
@@ -20,5 +20,17 @@ impl Expr {
     /// Whether it, read with [`super::Words::Event`], is true of the event.
     pub fn selects_event(&self, event: &Json) -> bool {
         self.matches(&EventFacts(event)) == Ok(true)
+    }
+
+    /// As [`Self::selects_event`]; `None` if a wrong type or an arithmetic error leaves it undecided. A missing value
+    /// is an ordinary way not to be selected.
+    pub fn evaluate_event(&self, event: &Json) -> Option<bool> {
+        let facts = EventFacts(event);
+        self.truth(&facts).ok().flatten().or_else(|| {
+            let is_missing = self
+                .null_cause(&facts)
+                .is_none_or(|cause| cause.kind == NullKind::MissingValue);
+            is_missing.then_some(false)
+        })
     }
 }

@@ -195,6 +195,7 @@ export interface RouteStatus {
   sent: number;
   missed: number;
   refused: number;
+  unevaluated: number;
   dead_letters: number | null;
   dead_letters_dropped: number | null;
   last_success_at: string | null;

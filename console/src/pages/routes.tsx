@@ -64,6 +64,7 @@ export function RouteView({ name }: { name: string }) {
               ['Lag', figure(body.behind)],
               ['Sent', figure(body.sent)],
               ['Skipped', figure(body.refused)],
+              ['Condition not evaluated', figure(body.unevaluated)],
               ['Missed through retention', figure(body.missed)],
               ['Dead letters', figure(body.dead_letters)],
               ['Dropped from a full list', figure(body.dead_letters_dropped)],

@@ -125,6 +125,9 @@ pub struct Told {
     /// The destination rejected them while it accepted others, and they were skipped.
     #[serde(skip_serializing_if = "is_zero")]
     pub refused: u64,
+    /// The route's condition could not be evaluated, so they were not sent.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub unevaluated: u64,
     /// When the destination last took some.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub taken_at: Option<u64>,
@@ -149,6 +152,7 @@ impl Told {
         self.sent += other.sent;
         self.missed += other.missed;
         self.refused += other.refused;
+        self.unevaluated += other.unevaluated;
         self.taken_at = self.taken_at.max(other.taken_at);
         if let (None, Some(error)) = (&self.error, &other.error) {
             self.error = Some(error.clone());

@@ -69,6 +69,8 @@ pub struct RouteView {
     pub missed: u64,
     /// Records that were skipped because the destination rejected them while it accepted others.
     pub refused: u64,
+    /// Records that were not sent because `where` could not be evaluated, for example for text in place of a number.
+    pub unevaluated: u64,
     /// Skipped records that can be replayed; null where a shard did not answer.
     pub dead_letters: Option<u64>,
     /// Dead letters evicted from a full list since it was last purged; null where a shard did not answer.
@@ -308,6 +310,7 @@ fn view(
         sent: told.sent,
         missed: told.missed,
         refused: told.refused,
+        unevaluated: told.unevaluated,
         dead_letters,
         dead_letters_dropped,
         state: if told.error.is_some() { "down" } else { "ok" },

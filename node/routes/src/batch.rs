@@ -32,6 +32,8 @@ pub struct Batch {
     pub taken: BTreeSet<u64>,
     /// Records before `next` that are left out because they are corrupt.
     pub corrupt: u64,
+    /// Records before `next` that are left out because the condition could not be evaluated.
+    pub unevaluated: u64,
 }
 
 /// Which records are wanted, and as what.
@@ -64,7 +66,7 @@ impl Batch {
     pub fn of(page: &FeedPage, wanted: Wanted<'_>, bounds: Bounds, taken: BTreeSet<u64>) -> Self {
         let (mut items, mut bytes, mut next) = (Vec::new(), 0, page.next());
         let Wanted { source, condition, .. } = wanted;
-        let mut corrupt = 0;
+        let (mut corrupt, mut unevaluated) = (0, 0);
         for (number, stored) in page.records() {
             if number > bounds.last {
                 next = number;
@@ -84,7 +86,9 @@ impl Batch {
             let json = needs_json.then(|| told(source.shard, source.tenant, &record));
             let is_wanted = condition.is_none_or(|condition| {
                 let json = json.as_ref().and_then(|(_, text)| serde_json::from_str(text).ok());
-                condition.selects_event(&json.unwrap_or_default())
+                let result = condition.evaluate_event(&json.unwrap_or_default());
+                unevaluated += u64::from(result.is_none());
+                result == Some(true)
             });
             if !is_wanted || taken.contains(&number) {
                 continue;
@@ -108,6 +112,7 @@ impl Batch {
             next,
             taken,
             corrupt,
+            unevaluated,
         }
     }
 
@@ -119,6 +124,7 @@ impl Batch {
             items: vec![item],
             taken: BTreeSet::new(),
             corrupt: 0,
+            unevaluated: 0,
         }
     }
 
@@ -214,6 +220,32 @@ mod tests {
         assert_eq!(of("body > 4", count, &[]), (vec![71, 72], 73));
         assert_eq!(of("body > 4", count, &[71]), (vec![72, 73], 75));
         assert_eq!(of("body > 0", Bounds { last: 71, ..all }, &[]), (vec![70, 71], 72));
+    }
+
+    #[test]
+    fn a_wrong_type_is_counted_and_a_missing_value_is_not() {
+        let condition = Expr::parse("body.t > 80", Words::Event).expect("a condition");
+        let wanted = Wanted {
+            source: SOURCE,
+            condition: Some(&condition),
+            as_json: false,
+        };
+        let bodies = [
+            r#"{"t":"95"}"#,
+            r#"{"p":1}"#,
+            r#"{"t":20}"#,
+            r#"{"t":95}"#,
+            r#"{"t":"hot"}"#,
+        ];
+        let page = page(&bodies.map(|body| ("a", body)));
+        for (last, unevaluated) in [(73, 1), (74, 2)] {
+            let bounds = Bounds {
+                last,
+                count: usize::MAX,
+            };
+            let batch = Batch::of(&page, wanted, bounds, BTreeSet::new());
+            assert_eq!((batch.items.len(), batch.unevaluated), (1, unevaluated));
+        }
     }
 
     #[test]

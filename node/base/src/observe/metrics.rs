@@ -171,7 +171,7 @@ metrics_table! {
     AMQP_EVENTS Counter "holdfast_amqp_events_total" [] "records"
         "Records of feeds that AMQP clients were told.";
     ROUTE_RECORDS Counter "holdfast_route_records_total" ["tenant", "route", "outcome"] "records"
-        "Records of a route: sent, missed (removed by feed retention before delivery) or refused (rejected by the destination and skipped).";
+        "Records of a route: sent, missed (removed by feed retention before delivery), refused (rejected by the destination and skipped) or unevaluated (the condition failed, for example on a wrong type).";
     ROUTE_FAILURES Counter "holdfast_route_failures_total" ["tenant", "route"] "failures"
         "Times a route's destination took nothing.";
     ROUTE_BEHIND Gauge "holdfast_route_behind" ["tenant", "route"] "records"

@@ -253,9 +253,11 @@ impl Carrier {
         }
         self.overtaking.retain(|(_, number)| *number >= batch.next);
         self.route.figures.missed.increment(batch.corrupt);
+        self.route.figures.unevaluated.increment(batch.unevaluated);
         let mut has_more = false;
         self.route.change(self.shard, |place| {
             place.told.missed += batch.corrupt;
+            place.told.unevaluated += batch.unevaluated;
             place.is_changed |= place.next != batch.next;
             place.next = batch.next;
             has_more = place.next < place.end;

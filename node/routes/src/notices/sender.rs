@@ -188,6 +188,7 @@ async fn as_records(backend: &dyn Backend, parcel: &Parcel, outlet: &mut Outlet)
             next: 0,
             taken: BTreeSet::new(),
             corrupt: 0,
+            unevaluated: 0,
         };
         outlet.send(&mut batch).await?;
     }
