@@ -251,9 +251,15 @@ def mail() -> None:
     assert (message["Subject"], message["MIME-Version"]) == ("[warning] hot: pump", "1.0"), message.as_string()
     failures = eventually("it is reported", lambda: http("GET", "/api/v1/cluster/destination-failures")[1]["items"])
     assert "left@example.com and 1 more" in failures[0]["error"] and "no such user" in failures[0]["error"], failures
+    assert len(box.mails["duty"]) == 1 and len(http("GET", "/api/v1/deliveries")[1]["items"]) == 1
+    # The notification is stored until every recipient has it, so a restart sends it again.
+    ask("kill 1")
+    ask("start 1")
+    eventually("it is sent again", lambda: len(box.mails["duty"]) == 2)
     box.is_full = False
-    eventually("the deferred recipient gets it", lambda: box.mails.get("full"))
-    assert len(box.mails["duty"]) == 1 and http("GET", "/api/v1/deliveries")[1]["items"] == []
+    [retried] = eventually("the deferred recipient gets it", lambda: box.mails.get("full"))
+    eventually("it is recorded as sent", lambda: http("GET", "/api/v1/deliveries")[1].get("items") == [])
+    assert len(box.mails["duty"]) == 2 and retried["Message-ID"] == message["Message-ID"]
 
 
 def alerts(port: int) -> Any:

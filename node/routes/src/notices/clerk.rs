@@ -123,9 +123,13 @@ impl Desk {
         for address in alertmanagers.keys() {
             by_address.entry(address.clone()).or_default();
         }
-        posts.retain(|address, post| post.is_failing() || by_address.contains_key(address) || !post.takes_some());
-        for (address, dues) in by_address {
+        posts.retain(|address, post| {
+            let is_active = !post.takes_some() || !post.mail_retries.is_empty();
+            post.is_failing() || by_address.contains_key(address) || is_active
+        });
+        for (address, mut dues) in by_address {
             let post = posts.entry(address.clone()).or_default().clone();
+            dues.retain(|due| !post.mail_retries.contains(due));
             let destination = self.destination(&address);
             if let Ok(destination) = &destination {
                 post.retry_if_changed(destination);

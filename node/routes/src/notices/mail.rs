@@ -14,16 +14,12 @@ use node_base::https;
 use node_base::letter::Letter;
 use node_base::route::shortened;
 use rustls::RootCertStore;
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
-use tracing::warn;
 
 use crate::outlet::{away, Failure, ANSWER_DEADLINE};
 
 /// Before each retry for a recipient that the server deferred while it accepted others.
 const RETRY_DELAYS_SECS: [u64; 4] = [5, 60, 300, 900];
-/// Limits those retries on this node.
-static RETRY_SLOTS: Semaphore = Semaphore::const_new(128);
 
 #[derive(Clone)]
 pub struct Mailer {
@@ -40,6 +36,12 @@ pub struct Mailer {
 pub struct PartialDelivery {
     pub recipients: Vec<(String, Failure)>,
     message: Arc<[u8]>,
+}
+
+impl PartialDelivery {
+    pub fn has_deferred(&self) -> bool {
+        self.recipients.iter().any(|(_, failure)| is_temporary(failure))
+    }
 }
 
 /// `None` if there are none.
@@ -154,31 +156,29 @@ impl Mailer {
         Ok(PartialDelivery { recipients, message })
     }
 
-    /// Retries in the background for recipients with a temporary failure, so that they do not delay the others.
-    pub fn retry_deferred(&self, partial: PartialDelivery) {
-        let deferred = partial.recipients.into_iter();
-        for (recipient, _) in deferred.filter(|(_, failure)| is_temporary(failure)) {
-            let Ok(recipient) = recipient.parse::<Address>() else {
-                continue;
-            };
-            let Ok(slot) = RETRY_SLOTS.try_acquire() else {
-                warn!(%recipient, "failed to deliver a mail to one recipient; too many retries are pending");
-                continue;
-            };
-            let (mailer, message) = (self.clone(), partial.message.clone());
-            tokio::task::spawn_local(async move {
-                let _slot = slot;
-                for secs in RETRY_DELAYS_SECS {
-                    sleep(Duration::from_secs(secs)).await;
-                    match mailer.submit_to(&recipient, &message).await {
-                        Ok(()) => return,
-                        Err(error) if is_temporary(&error.failure) => {}
-                        Err(_) => break,
-                    }
+    /// Retries for the recipients with a temporary failure.
+    ///
+    /// # Errors
+    /// Names a recipient that still lacks the mail after the last retry.
+    pub async fn retry_deferred(&self, partial: PartialDelivery) -> Result<(), String> {
+        let mut failed = partial.recipients;
+        failed.retain(|(_, failure)| is_temporary(failure));
+        for secs in RETRY_DELAYS_SECS {
+            if !failed.iter().any(|(_, failure)| is_temporary(failure)) {
+                break;
+            }
+            sleep(Duration::from_secs(secs)).await;
+            for (recipient, failure) in std::mem::take(&mut failed) {
+                let Some(address) = recipient.parse::<Address>().ok().filter(|_| is_temporary(&failure)) else {
+                    failed.push((recipient, failure));
+                    continue;
+                };
+                if let Err(error) = self.submit_to(&address, &partial.message).await {
+                    failed.push((recipient, error.failure));
                 }
-                warn!(%recipient, "failed to deliver a mail to one recipient; it is not retried again");
-            });
+            }
         }
+        describe(&failed).map_or(Ok(()), Err)
     }
 
     async fn submit_to(&self, recipient: &Address, message: &[u8]) -> Result<(), SubmitError> {

@@ -10,6 +10,7 @@ mod clerk;
 mod history;
 mod jobs;
 mod mail;
+mod mail_retries;
 mod post;
 mod presets;
 mod probe;

@@ -21,7 +21,8 @@ use tracing::{info, warn};
 
 use super::alertmanager::{RefreshCursor, RefreshRequest};
 use super::history::ResolvedAction;
-use super::mail::describe;
+use super::mail::{describe, Mailer};
+use super::mail_retries::MailRetries;
 use super::rejections::Rejections;
 use super::sender::Sender;
 use crate::outlet::{away, Failure};
@@ -93,6 +94,7 @@ pub struct Post {
     failure: RefCell<Option<FailureGauge>>,
     refresh: RefCell<RefreshCursor>,
     sender: RefCell<Option<(Arc<Destination>, Rc<Sender>)>>,
+    pub mail_retries: MailRetries,
 }
 
 impl Post {
@@ -251,14 +253,17 @@ impl Post {
                     warn!(destination = to, reason, "failed to deliver a mail to some recipients");
                     self.error.replace(Some(reason));
                 }
-                if let Sender::Mail(mailer) = sender {
-                    mailer.retry_deferred(partial);
-                }
                 self.rejections.borrow_mut().accepted(self.attempts.get());
                 if self.trouble.take().is_some() {
                     info!(destination = to, "the destination accepts notifications again");
                 }
-                Settled::Sent
+                match sender {
+                    Sender::Mail(mailer) if partial.has_deferred() => {
+                        let mailer = Mailer::clone(mailer);
+                        return self.mail_retries.start(backend.clone(), mailer, parcel.dues, partial);
+                    }
+                    _ => Settled::Sent,
+                }
             }
             Err(Failure::Refused(why)) if !others_accepted => {
                 // It is reachable, so new notifications do not wait.
