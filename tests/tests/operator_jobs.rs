@@ -122,6 +122,21 @@ fn what_was_cancelled_is_tried_again_and_nothing_else() {
 }
 
 #[test]
+fn a_retry_cannot_end_before_its_start() {
+    let cluster = Cluster::shared(3);
+    let http = cluster.http(1);
+    let ids = register(&http, "job-late", 1);
+    let given = json!({ "name": "late", "devices": ids, "do": { "tags": { "a": 1 } }, "start": "20d", "until": "30d" });
+    let id = begin(&http, &given);
+    http.send("POST", &format!("{JOBS}/{id}/stop"), &[], "").expect(200);
+    let refused = http.send("POST", &format!("{JOBS}/{id}/retry"), &[], "").problem(400);
+    assert!(
+        refused["detail"].as_str().unwrap().contains("a later `until`"),
+        "{refused}"
+    );
+}
+
+#[test]
 fn a_configuration_holds_what_it_says() {
     let cluster = Cluster::shared(3);
     let http = cluster.http(1);
@@ -138,6 +153,9 @@ fn a_configuration_holds_what_it_says() {
     for id in &ids {
         assert_eq!(desired(id), json!({ "interval": 60 }));
     }
+    // A retry would report success without changing a device.
+    http.send("POST", &format!("{JOBS}/{brought}/retry"), &[], "")
+        .expect(409);
     let twin = format!("/api/v1/devices/{}/twin", ids[0]);
     let patch = json!({ "desired": { "interval": 1 } }).to_string();
     let refused = http.send("PATCH", &twin, &[], patch.clone()).problem(409);

@@ -283,6 +283,74 @@ fn a_rollback_needs_a_restart_after_the_installation() {
     assert_eq!(story.result_of(version), "failed/rolled-back");
 }
 
+/// A device that is installing 2.4.1 when that job is stopped, and a second job for its former version.
+fn downgrade_during_installation() -> Story {
+    let mut story = Story::new();
+    story.connect();
+    story.report(OLD);
+    story.assign(OTHER, order(firmware(0)));
+    story.ask(start(OTHER)).unwrap();
+    story.report(INSTALLING);
+    story.stop(OTHER);
+    story.job(order(Work::Firmware {
+        version: "2.4.0".into(),
+        settings: r#"{"version":"2.4.0"}"#.into(),
+        soak_secs: 0,
+    }));
+    assert_eq!(story.is(), "waiting/busy");
+    story
+}
+
+#[test]
+fn a_downgrade_waits_for_the_installation_of_a_withdrawn_update() {
+    let mut installed = downgrade_during_installation();
+    installed.reconnect();
+    assert_eq!(installed.result_of(NEW), "waiting/turn");
+    assert_eq!(installed.tend(), [JOB]);
+    assert!(installed.desired().contains("2.4.0"), "{}", installed.desired());
+
+    let mut rolled_back = downgrade_during_installation();
+    rolled_back.reconnect();
+    assert_eq!(rolled_back.result_of(OLD), "done/already");
+
+    let mut stale = downgrade_during_installation();
+    stale.now = stale.now.plus_millis(HOUR_MS);
+    assert_eq!(stale.share(TEND), "done/already");
+}
+
+#[test]
+fn a_device_that_follows_a_later_write_has_not_failed() {
+    for (later, result) in [(r#"{"a":2}"#, "cancelled/person"), (r#"{"b":2}"#, "failed/silent")] {
+        // After the silence timeout, and after the job's deadline.
+        for hours in [2, 25] {
+            let mut story = Story::new();
+            story.connect();
+            story.job(order(desired(r#"{"a":1}"#)));
+            story.set_desired(later);
+            story.report(later);
+            story.now = story.now.plus_millis(hours * HOUR_MS);
+            assert_eq!(story.share(TEND), result, "{later} after {hours} h");
+        }
+    }
+}
+
+#[test]
+fn an_expired_message_distinguishes_a_device_that_never_connected() {
+    for (has_connected, result) in [(false, "missed/never-connected"), (true, "missed/offline")] {
+        let mut story = Story::new();
+        if has_connected {
+            story.connect();
+            story.disconnect();
+        }
+        story.job(order(Work::Message {
+            message: Message::default(),
+            ttl_secs: Some(60),
+        }));
+        story.now = story.now.plus_millis(HOUR_MS);
+        assert_eq!(story.share(Command::TendMessages), result);
+    }
+}
+
 /// Commit 85a7ab0b stored a rebooting device as `Offline`, and a soak with the session that took the order.
 #[test]
 fn executions_that_level_1_stored_continue() {

@@ -3,7 +3,7 @@
 
 use super::shares::{bounded, text, Scratch};
 use crate::device::document::{parse_object, Json, Object};
-use crate::device::jobs::{JobId, Order, Share, Why};
+use crate::device::jobs::{JobId, Order, Share, Why, Work};
 use crate::device::{Command, DeviceState, Event, Section, SectionWrite, WriteMode};
 use crate::time::Timestamp;
 
@@ -97,6 +97,20 @@ impl Scratch<'_> {
     pub(super) fn firmware_version(&self) -> Option<String> {
         let reported = self.state.twin.section(Section::Reported).json.as_deref()?;
         firmware_of(reported)?.get("version").and_then(text)
+    }
+
+    /// Whether the device runs the job's version but is about to leave it, because it was already installing another
+    /// update when that order was withdrawn. The reported state may be stale, so this holds for `silence` at most.
+    pub(super) fn may_change_version(&self, order: &Order, share: &Share) -> bool {
+        let Work::Firmware { version, .. } = &order.work else {
+            return false;
+        };
+        let firmware = |section| self.state.twin.section(section).json.as_deref().and_then(firmware_of);
+        let state = firmware(Section::Reported).and_then(|report| report.get("state").and_then(text));
+        state.is_some_and(|state| INSTALLING.contains(&state.to_lowercase().as_str()))
+            && firmware(Section::Desired).is_some_and(|order| order.is_empty())
+            && self.firmware_version().as_ref() == Some(version)
+            && self.now() < self.silence_deadline(order, share.taken_at)
     }
 
     /// The write that replaces `desired.firmware` with the job's order.

@@ -401,6 +401,9 @@ impl<'a> Scratch<'a> {
         if self.document(Section::Reported).get("busy") == Some(&Json::Scalar("true".into())) {
             return Some("the device reports busy = true");
         }
+        if self.may_change_version(order, share) {
+            return Some("the device reports that it is installing a withdrawn update");
+        }
         let standing = &self.context.policy.standing;
         let is_firmware = |work: &Work| matches!(work, Work::Firmware { .. });
         let rival = |other: &&Share| {
@@ -568,6 +571,7 @@ impl<'a> Scratch<'a> {
                 let why = match outcome {
                     Some((_, Outcome::Completed)) => Why::Proved,
                     Some((_, Outcome::Rejected)) => Why::ByDevice,
+                    Some((_, Outcome::Expired)) if self.state.has_never_connected() => Why::Never,
                     Some((_, Outcome::Expired)) => Why::Away,
                     Some((_, Outcome::MaxDeliveries)) => Why::Silent,
                     Some((_, Outcome::Purged)) => Why::ByPerson,
@@ -648,8 +652,23 @@ impl<'a> Scratch<'a> {
         self.note(share, why, due.min(order.until), &detail);
     }
 
+    /// Whether a later write replaced values that the job wrote to `desired`.
+    fn is_superseded(&self, work: &Work) -> bool {
+        match work {
+            Work::Twin {
+                desired: Some(patch), ..
+            } => parse_object(patch).is_ok_and(|patch| !agrees(&self.document(Section::Desired), &patch)),
+            _ => false,
+        }
+    }
+
     /// An execution that ends without success leaves no firmware order or queued message behind.
     fn end(&mut self, order: &Order, share: Share, why: Why, detail: &str) {
+        // A device that follows the later write has not failed, and must not count towards the failure threshold.
+        let (why, detail) = match why == Why::Silent && self.is_superseded(&order.work) {
+            true => (Why::ByPerson, "a later write replaced the desired values of this job"),
+            false => (why, detail),
+        };
         if share.begun_at.is_some() && why.state() != ShareState::Done {
             self.withdraw(share.job, &order.work);
         }

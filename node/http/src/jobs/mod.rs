@@ -434,7 +434,8 @@ pub struct RetryGiven {
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/retry", tag = "jobs", operation_id = "retryJob",
     params(("id" = String, Path, description = "Job, as `j-17`")), request_body = RetryGiven,
     responses((status = 201, description = "A new job of exactly those devices", body = JobView),
-        (status = 404, description = "The job or its firmware image does not exist")))]
+        (status = 404, description = "The job or its firmware image does not exist"),
+        (status = 409, description = "The job rolls out a configuration; put the configuration again")))]
 pub async fn retry(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
     let given: RetryGiven = match body.bytes.is_empty() {
         true => RetryGiven {
@@ -460,6 +461,15 @@ pub async fn retry(context: Context, id: web::Path<String>, body: Body) -> Resul
     let until = amounts::until(given.until.as_deref().unwrap_or("7d"), clock::now());
     let mut plan = record.plan.clone();
     plan.until = until.map_err(|error| Problem::new(Kind::InvalidBody, error))?;
+    if plan.work == Work::Configure {
+        let detail =
+            format!("job {former} rolls out a configuration and cannot be retried; put the configuration again");
+        return Err(Problem::new(Kind::ClusterConflict, detail));
+    }
+    if let Some(start) = plan.start.filter(|start| *start >= plan.until) {
+        let detail = format!("the retry keeps the start of job {former}, {start}; give a later `until`");
+        return Err(Problem::new(Kind::InvalidBody, detail));
+    }
     plan.target = Target::Again { job: former, whys };
     let mut told: Value = serde_json::from_str(&record.told).unwrap_or_default();
     // A URL that the operator gave stays as it is.
