@@ -1,6 +1,6 @@
 //! Reads a reference table from CSV or JSON, within the limits of a table and without guessing at numbers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
@@ -15,6 +15,8 @@ use crate::csv::unguarded;
 
 /// Leaves room for indentation and UTF-16.
 const JSON_BYTES_MAX: usize = 4 * ReferenceTable::BYTES_MAX;
+/// Headers of a column of device ids, in lower case and without separators.
+const ID_COLUMNS: [&str; 3] = ["id", "device", "deviceid"];
 
 /// A file that begins as JSON does is JSON.
 pub fn read(path: &Path) -> Result<Value, BadTable> {
@@ -44,7 +46,8 @@ fn json(path: &Path) -> Result<Value, BadTable> {
 }
 
 fn csv(path: &Path) -> Result<Value, BadTable> {
-    let table = Table::any(path)?;
+    let mut table = Table::any(path)?;
+    normalize_header(&mut table.names).map_err(BadTable::new)?;
     let is_key: Vec<bool> = table.names.iter().map(|name| ReferenceTable::is_key(name)).collect();
     let mut notation = Notation::new(table.separator);
     let (mut count, mut bytes) = (0, 0);
@@ -70,6 +73,35 @@ fn csv(path: &Path) -> Result<Value, BadTable> {
         Ok(())
     })?;
     Ok(Value::Array(rows))
+}
+
+/// Renames a column of device ids to `id`, and refuses duplicate columns and a key in the wrong case. A single row
+/// whose key is not recognized would apply to all devices.
+fn normalize_header(names: &mut [String]) -> Result<(), String> {
+    let mut seen = BTreeSet::new();
+    if let Some(name) = names
+        .iter()
+        .find(|name| !name.is_empty() && !seen.insert(name.as_str()))
+    {
+        return Err(format!("two columns are named {name:?}; rename or remove one"));
+    }
+    if names.iter().any(|name| ReferenceTable::is_key(name)) {
+        return Ok(());
+    }
+    let is_id = |name: &String| ID_COLUMNS.contains(&name.to_lowercase().replace([' ', '_', '-'], "").as_str());
+    let ids: Vec<usize> = (0..names.len()).filter(|at| is_id(&names[*at])).collect();
+    if let [at] = ids[..] {
+        "id".clone_into(&mut names[at]);
+        return Ok(());
+    }
+    match names.iter().find(|name| ReferenceTable::is_key(&name.to_lowercase())) {
+        Some(name) => Err(format!(
+            "column {name:?} is not a device field, because field names are case-sensitive; rename it, for example \
+             to {:?}",
+            name.to_lowercase()
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Passes the filled cells of each row, with their column numbers. Skips empty rows and columns without a name.
@@ -130,6 +162,27 @@ pub fn mixed_columns(rows: &Value) -> Vec<String> {
     warnings.collect()
 }
 
+/// Names the first formatted number, such as `80%`, of each column without plain numbers. It is stored as text.
+pub fn formatted_columns(rows: &Value) -> Vec<String> {
+    let rows = || rows.as_array().into_iter().flatten().filter_map(Value::as_object);
+    let numeric = rows().flatten().filter(|(_, value)| value.is_number());
+    // `mixed_columns` reports these.
+    let mut reported: BTreeSet<&String> = numeric.map(|(name, _)| name).collect();
+    let mut warnings = Vec::new();
+    for (position, row) in (1_usize..).zip(rows()) {
+        for (name, value) in row {
+            let is_formatted = value.as_str().is_some_and(number::is_formatted);
+            if is_formatted && reported.insert(name) && !ReferenceTable::is_key(name) {
+                warnings.push(format!(
+                    "row {position}: {name} is the text {value}; a rule that compares it with a number raises no \
+                     alarm. Write numbers without units or separators, as 1200 or 0.5"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -163,6 +216,43 @@ mod tests {
             warnings.len() == 1 && warnings[0].starts_with("row 2: max is the text"),
             "{warnings:?}"
         );
+    }
+
+    #[test]
+    fn a_column_of_formatted_numbers_causes_a_warning() {
+        let warnings = |cell: &str| formatted_columns(&read_text(&format!("id;max\na;{cell}\nb;{cell}\n")).unwrap());
+        for cell in ["80%", "80,5 %", "$12", "12 €", "-5 °C", "1 200", "1'200.5", ".5"] {
+            assert_eq!(warnings(cell).len(), 1, "{cell}");
+        }
+        for cell in [
+            "80",
+            "007",
+            "10.1.2.3",
+            "+4930123456",
+            "2026-01-02",
+            "%",
+            "3 Main Street",
+        ] {
+            assert!(warnings(cell).is_empty(), "{cell}");
+        }
+    }
+
+    #[test]
+    fn a_key_column_is_never_read_as_a_value() {
+        for header in ["ID", "device", "Device ID", "deviceId"] {
+            let rows = read_text(&format!("{header},max\n7,80\n"));
+            assert_eq!(rows, Ok(json!([{ "id": "7", "max": 80 }])), "{header}");
+        }
+        assert_eq!(
+            read_text("tags.kind,device\npump,a\n"),
+            Ok(json!([{ "tags.kind": "pump", "device": "a" }]))
+        );
+        for (text, cause) in [
+            ("Tags.Kind,max\npump,80\n", "case-sensitive"),
+            ("id,max,max\na,1,2\n", "two columns are named \"max\""),
+        ] {
+            assert!(read_text(text).unwrap_err().contains(cause), "{text}");
+        }
     }
 
     #[test]

@@ -61,9 +61,9 @@ pub async fn run(command: TableCommand, output: Output) -> Result<(), Failure> {
             let rows = file::read(&file).map_err(|error| {
                 Failure::new(Exit::BadInput, format!("{} is refused", file.display())).because(error)
             })?;
-            file::mixed_columns(&rows)
-                .iter()
-                .for_each(|warning| output::warn(warning));
+            for warning in [file::mixed_columns(&rows), file::formatted_columns(&rows)].concat() {
+                output::warn(&warning);
+            }
             let count = rows.as_array().map_or(1, Vec::len);
             let answer = call(&target, Method::PUT, &path(&name), vec![], Some((JSON, rows))).await?;
             match output {

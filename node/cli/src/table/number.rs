@@ -95,6 +95,17 @@ pub fn is_scientific(cell: &str) -> bool {
     mantissa(cell).is_some() && Digits::of(cell).is_some()
 }
 
+/// Whether a text is a number in a display format: `80%`, `$12`, `-5 °C`, `1 200`, `1'200` or `.5`.
+pub fn is_formatted(text: &str) -> bool {
+    const CURRENCIES: [char; 4] = ['$', '€', '£', '¥'];
+    let unsigned = text.trim_start_matches('-');
+    let without_unit = ["%", "°C", "°F"].iter().find_map(|unit| unsigned.strip_suffix(*unit));
+    let amount = without_unit.unwrap_or(unsigned).trim_matches(CURRENCIES).trim();
+    let is_numeric = amount.ends_with(|c: char| c.is_ascii_digit())
+        && amount.chars().all(|c| c.is_ascii_digit() || ".,' ".contains(c));
+    is_numeric && (amount != unsigned || amount.starts_with('.') || amount.contains([' ', '\'']))
+}
+
 /// Without the spaces between thousands and the minus sign that spreadsheets may write.
 fn plain(cell: &str) -> String {
     let cell = cell.replace('\u{2212}', "-");
