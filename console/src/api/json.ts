@@ -70,7 +70,7 @@ export function isEqual(a: Json | undefined, b: Json | undefined): boolean {
   return Object.keys({ ...a, ...b }).every((name) => isEqual(a[name], b[name]));
 }
 
-/** The server rounds numbers beyond 64 bits in jobs and rules, unlike in twins. Throws if `value` has one. */
+/** The server refuses numbers beyond 64 bits in jobs and rules, unlike in twins. Throws if `value` has one. */
 export function refuseRounded(value: unknown): void {
   if (!JSON.isRawJSON(value)) {
     if (typeof value === 'object' && value !== null) Object.values(value).forEach(refuseRounded);

@@ -19,6 +19,7 @@ pub mod health;
 pub mod https;
 pub mod identity;
 pub mod jobs;
+pub mod json_numbers;
 pub mod json_template;
 pub mod keys;
 pub mod letter;

@@ -1,8 +1,10 @@
 //! Numbers that a program rounds when it reads JSON, this one too: they are shown, and refused, as text.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use actors::device::is_exact;
+use node_base::json_numbers;
 
 /// Shorter ones are never rounded.
 const LONG: usize = 16;
@@ -10,27 +12,14 @@ const LONG: usize = 16;
 /// The JSON text with quotes around every number that would lose digits.
 pub fn kept(json: &str) -> Cow<'_, str> {
     let mut quoted = String::new();
-    let (mut copied, mut at) = (0, 0);
-    let (bytes, mut in_string) = (json.as_bytes(), false);
-    while let Some(byte) = bytes.get(at) {
-        match byte {
-            b'\\' if in_string => at += 1,
-            b'"' => in_string = !in_string,
-            b'-' | b'0'..=b'9' if !in_string => {
-                let is_part = |byte: &&u8| matches!(byte, b'-' | b'+' | b'.' | b'e' | b'E' | b'0'..=b'9');
-                let end = at + bytes[at..].iter().take_while(is_part).count();
-                let number = &json[at..end];
-                if number.len() >= LONG && !is_exact(number) {
-                    quoted.push_str(&json[copied..at]);
-                    quoted.extend(["\"", number, "\""]);
-                    copied = end;
-                }
-                at = end;
-                continue;
-            }
-            _ => {}
+    let mut copied = 0;
+    for Range { start, end } in json_numbers::ranges(json) {
+        let number = &json[start..end];
+        if number.len() >= LONG && !is_exact(number) {
+            quoted.push_str(&json[copied..start]);
+            quoted.extend(["\"", number, "\""]);
+            copied = end;
         }
-        at += 1;
     }
     match copied {
         0 => Cow::Borrowed(json),

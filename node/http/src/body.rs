@@ -131,6 +131,17 @@ impl Body {
         self.json(types)
     }
 
+    /// As [`Self::object`], for a type that holds numbers in 64 bits.
+    ///
+    /// # Errors
+    /// As [`Self::json`], or 400 that names a number which would be rounded.
+    pub fn exact_object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, Problem> {
+        let object = self.object(types)?;
+        let checked = node_base::json_numbers::check(&String::from_utf8_lossy(&self.plain()));
+        checked.map_err(|detail| Problem::new(Kind::InvalidBody, detail))?;
+        Ok(object)
+    }
+
     /// The body as UTF-8 without a mark at its beginning, which programs of Windows put into the files they save.
     pub fn plain(&self) -> Cow<'_, [u8]> {
         match &*self.bytes {

@@ -124,7 +124,7 @@ fn table_view(name: &str, definition: &Definition) -> TableView {
 
 /// A rule as it was written, or as it was told.
 pub fn given(body: &Body) -> Result<String, Problem> {
-    let mut given: Map<String, Value> = body.object(&[JSON])?;
+    let mut given: Map<String, Value> = body.exact_object(&[JSON])?;
     for told in ["name", "updated_at", "by", "watch", "warnings"] {
         given.remove(told);
     }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use node_base::json_numbers;
 use reqwest::Method;
 use serde_json::{json, Map, Value};
 
@@ -77,7 +78,7 @@ struct Work {
     #[arg(long, value_name = "JSON", requires = "method", value_parser = any_json)]
     payload: Option<Value>,
     /// Message to queue, as text or JSON
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", value_parser = message_text)]
     message: Option<String>,
     /// Firmware to install, as `holdfast artifact list` shows it: sha256:…
     #[arg(long, value_name = "DIGEST", requires = "version", value_parser = typed::word)]
@@ -94,7 +95,23 @@ struct Work {
 }
 
 fn any_json(text: &str) -> Result<Value, String> {
-    serde_json::from_str(text).map_err(|error| format!("is no JSON: {error}; quote texts, such as '\"now\"'"))
+    let value =
+        serde_json::from_str(text).map_err(|error| format!("is no JSON: {error}; quote texts, such as '\"now\"'"))?;
+    json_numbers::check(text)?;
+    Ok(value)
+}
+
+/// The message as JSON, if it is an object or an array.
+fn json_message(text: &str) -> Option<Value> {
+    let is_json = text.trim_start().starts_with(['{', '[']);
+    serde_json::from_str(text).ok().filter(|_| is_json)
+}
+
+fn message_text(text: &str) -> Result<String, String> {
+    if json_message(text).is_some() {
+        json_numbers::check(text)?;
+    }
+    Ok(text.to_owned())
 }
 
 impl Work {
@@ -118,11 +135,9 @@ impl Work {
         );
         add(
             "message",
-            self.message.as_ref().map(|text| {
-                let is_json = text.trim_start().starts_with(['{', '[']);
-                let body = serde_json::from_str::<Value>(text).ok().filter(|_| is_json);
-                json!({ "body": body.unwrap_or_else(|| text.as_str().into()) })
-            }),
+            self.message
+                .as_ref()
+                .map(|text| json!({ "body": json_message(text).unwrap_or_else(|| text.as_str().into()) })),
         );
         let firmware = self.firmware.as_ref().zip(self.version.as_ref());
         add(

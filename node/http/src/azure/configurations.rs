@@ -137,7 +137,7 @@ fn check(context: &Context, id: &str) -> Result<bool, Problem> {
 }
 
 pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let given: ConfigurationGiven = body.object(&[JSON])?;
+    let given: ConfigurationGiven = body.exact_object(&[JSON])?;
     if check(&context, &id)? && if_match(context.headers()) == IfMatch::Unasked {
         let detail = format!("there is a configuration {id} already; send If-Match to change it");
         return Err(Problem::new(Kind::ClusterConflict, detail));

@@ -95,7 +95,7 @@ fn work(request: &JobRequest) -> Result<Work, Problem> {
 
 pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
     let asked: Value = body.json(&[JSON])?;
-    let request: JobRequest = body.object(&[JSON])?;
+    let request: JobRequest = body.exact_object(&[JSON])?;
     if find(&context, &id).is_some() {
         let detail = format!("there is a job {id} already; choose another id");
         return Err(Problem::new(Kind::ClusterConflict, detail));
