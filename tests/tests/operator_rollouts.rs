@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::clients::http::Http;
+use holdfast_tests::clients::raw::{self, Raw};
 use holdfast_tests::harness::{eventually, eventually_true, Cluster, Running};
 use serde_json::{json, Value};
 
@@ -139,6 +140,70 @@ fn a_stop_withdraws_orders_and_revokes_the_link() {
     post(&http, &format!("jobs/{}/retry", jobs[0]), &json!({}), 404);
 }
 
+/// Requests the image over MQTT, and returns the topic and payload of the answer as one text.
+fn fetch_piece(device: &mut Raw, id: &str, digest: &str) -> String {
+    let topic = format!("devices/{id}/artifacts/{digest}/get/1");
+    device.send(&raw::publish(4, topic, 2, false, br#"{"offset":0,"length":1024}"#));
+    loop {
+        let (first, body) = device.next_packet().unwrap();
+        if first >> 4 == 3 {
+            return String::from_utf8_lossy(&body).into_owned();
+        }
+    }
+}
+
+#[test]
+fn a_withdrawn_order_ends_the_download_over_mqtt() {
+    let cluster = Cluster::up(1);
+    let http = api(&cluster, 1);
+    let update = firmware(&http, "0s");
+    let artifact = update["firmware"]["artifact"].as_str().unwrap();
+    let digest = artifact.trim_start_matches("sha256:");
+    let [mut ordered, mut other] = ["ordered", "other"].map(|id| {
+        register(&http, id);
+        let mut device = Raw::connected(cluster.node(1).mqtt, 4, id);
+        device.send(&raw::subscribe(4, 1, format!("devices/{id}/artifacts/#"), 0));
+        assert_eq!(device.next_packet().unwrap().0, 0x90);
+        device
+    });
+    let id = run_job(&http, &json!({ "name": "bad", "devices": ["ordered"], "do": update }));
+    await_job(&http, &id, |job| job["counts"]["sent"] == 1);
+    assert!(fetch_piece(&mut ordered, "ordered", digest).ends_with(IMAGE));
+
+    assert_eq!(steer(&http, &id, "stop"), 200);
+    await_job(&http, &id, |job| job["counts"]["cancelled"] == 1);
+    let refusal = fetch_piece(&mut ordered, "ordered", digest);
+    assert!(
+        refusal.contains(r#""status":403"#) && refusal.contains("withdrawn"),
+        "{refusal}"
+    );
+    assert!(fetch_piece(&mut other, "other", digest).ends_with(IMAGE));
+
+    let retry = post(&http, &format!("jobs/{id}/retry"), &json!({}), 201);
+    await_job(&http, retry["id"].as_str().unwrap(), |job| job["counts"]["sent"] == 1);
+    assert!(fetch_piece(&mut ordered, "ordered", digest).ends_with(IMAGE));
+}
+
+#[test]
+fn definitions_refuse_numbers_that_would_be_rounded() {
+    let cluster = Cluster::up(1);
+    let http = api(&cluster, 1);
+    for (method, path, body) in [
+        (
+            "POST",
+            "jobs",
+            r#"{"name":"sim","where":"true","do":{"desired":PATCH}}"#,
+        ),
+        ("PUT", "configurations/sim", r#"{"where":"true","desired":PATCH}"#),
+        ("PUT", "rules/sim", r#"{"do":{"desired":PATCH}}"#),
+    ] {
+        let body = body.replace("PATCH", r#"{"iccid":89490200001234567890}"#);
+        let problem = http.send(method, &format!("/api/v1/{path}"), &[], body).problem(400);
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(detail.contains("89490200001234567890 does not fit"), "{path}: {detail}");
+    }
+}
+
 #[test]
 fn skipped_devices_use_neither_the_rate_nor_the_canary_wave() {
     let cluster = Cluster::up(1);
@@ -190,7 +255,7 @@ fn an_identical_configuration_changes_nothing() {
 }
 
 #[test]
-fn the_failure_threshold_stops_a_job_while_a_shard_is_unavailable() {
+fn waves_and_the_failure_threshold_work_while_a_shard_is_unavailable() {
     let cluster = Cluster::up(5);
     let status = api(&cluster, 1).get("/api/v1/cluster").expect(200).json();
     let voters = |group: &Value| -> BTreeSet<u64> {
@@ -203,9 +268,10 @@ fn the_failure_threshold_stops_a_job_while_a_shard_is_unavailable() {
         let voters = voters(group);
         voters.difference(dead).count() > voters.len() / 2
     };
-    let mut pairs = (2..=5u64).flat_map(|one| (one + 1..=5).map(move |other| BTreeSet::from([one, other])));
-    let breaks_a_shard = |dead: &BTreeSet<u64>| shards.iter().any(|shard| !has_quorum(shard, dead));
-    let dead = pairs.find(|dead| breaks_a_shard(dead) && has_quorum(&status["catalog"], dead));
+    let pairs = (2..=5u64).flat_map(|one| (one + 1..=5).map(move |other| BTreeSet::from([one, other])));
+    let broken = |dead: &BTreeSet<u64>| shards.iter().filter(|shard| !has_quorum(shard, dead)).count();
+    let pairs = pairs.filter(|dead| broken(dead) > 0 && has_quorum(&status["catalog"], dead));
+    let dead = pairs.min_by_key(broken);
     let dead = dead.unwrap_or_else(|| panic!("no two nodes break a shard: {status}"));
 
     let http = api(&cluster, 1);
@@ -215,6 +281,7 @@ fn the_failure_threshold_stops_a_job_while_a_shard_is_unavailable() {
         found.unwrap()
     };
     let (failing, offline) = (reachable(), reachable());
+    let others = [reachable(), reachable()];
     let job = json!({
         "name": "bad", "where": "true", "do": firmware(&http, "0s"), "stop": { "bad": "50%" },
     });
@@ -238,4 +305,22 @@ fn the_failure_threshold_stops_a_job_while_a_shard_is_unavailable() {
             .then_some(())
             .ok_or(answer)
     });
+
+    // A job that is created during the outage passes its canary wave, and cannot end.
+    let devices = [&failing, &offline, &others[0], &others[1]];
+    let job = json!({
+        "name": "mark", "devices": devices, "do": { "tags": { "mark": 1 } },
+        "waves": [{ "share": "25%" }, { "share": "100%" }],
+    });
+    let id = run_job(&http, &job);
+    let job = await_job(&http, &format!("{id}?partial=true"), |job| job["counts"]["done"] == 4);
+    assert_eq!(
+        (&job["state"], &job["partial"]),
+        (&json!("held"), &json!(true)),
+        "{job}"
+    );
+    let missing = job["missing_shards"].as_array().unwrap();
+    let mut lost = shards.iter().filter(|shard| !has_quorum(shard, &dead));
+    assert!(lost.all(|shard| missing.contains(&shard["id"])), "{job}");
+    assert!(job["waves"][1]["opened_at"].is_string(), "{job}");
 }

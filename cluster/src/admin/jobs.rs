@@ -137,16 +137,16 @@ impl CreateJob {
     }
 
     /// The job of the stored configuration, if this request would store the same again. A rollout that was stopped,
-    /// or that is running with other waves, is replaced.
+    /// that is running with other waves, or whose job is no longer kept, is replaced: the response needs a job.
     fn unchanged_configuration(&self, jobs: &Jobs) -> Option<JobId> {
         let wanted = self.configuration.as_ref().filter(|wanted| wanted.settings.is_some())?;
         let known = jobs.configuration(self.tenant, &wanted.id)?;
         let is_same =
             (&known.current, known.priority, &known.more) == (&wanted.settings, wanted.priority, &wanted.more);
-        let is_rolled_out = match jobs.job((self.tenant, known.job)) {
-            Some(job) if job.stage.is_active() => job.plan.waves == self.plan.waves,
-            Some(job) => job.stage == Stage::Ended,
-            None => known.opened >= EVERYBODY && known.former.is_none(),
+        let job = jobs.job((self.tenant, known.job))?;
+        let is_rolled_out = match job.stage.is_active() {
+            true => job.plan.waves == self.plan.waves,
+            false => job.stage == Stage::Ended,
         };
         (is_same && is_rolled_out).then_some(known.job)
     }

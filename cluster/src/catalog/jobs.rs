@@ -437,3 +437,31 @@ impl Tally {
         self.queued += other.queued;
     }
 }
+
+/// The counts of several jobs, over the shards that answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobTallies {
+    /// One for each job, in the order of the request.
+    pub tallies: Vec<Tally>,
+    /// The shards that did not answer, in ascending order. Their devices are in no count.
+    pub missing: Vec<ShardId>,
+    pub shard_count: u16,
+}
+
+impl JobTallies {
+    pub fn new(jobs: usize, shard_count: u16) -> Self {
+        Self {
+            tallies: vec![Tally::default(); jobs],
+            missing: Vec::new(),
+            shard_count,
+        }
+    }
+
+    /// Adds a shard's answer. `None`: it gave none.
+    pub(crate) fn add(&mut self, shard: ShardId, answer: Option<Vec<Tally>>) {
+        match answer {
+            Some(counts) => self.tallies.iter_mut().zip(&counts).for_each(|(all, one)| all.add(one)),
+            None => self.missing.push(shard),
+        }
+    }
+}

@@ -10,7 +10,7 @@ use super::merged::merged;
 use super::search::part_of;
 use super::Cluster;
 use crate::api::{SharePage, ShareQuery};
-use crate::catalog::jobs::{JobKey, Tally};
+use crate::catalog::jobs::{JobKey, JobTallies, Tally};
 use crate::catalog::Jobs;
 use crate::requests::jobs::{ListShares, LowestPlaces, TallyJobs};
 
@@ -18,6 +18,11 @@ impl Cluster {
     /// All jobs and configurations, as far as this node has applied them.
     pub fn jobs(&self) -> Arc<Jobs> {
         self.running.jobs.borrow().clone()
+    }
+
+    /// The same, with every change.
+    pub fn watch_jobs(&self) -> tokio::sync::watch::Receiver<Arc<Jobs>> {
+        self.running.jobs.clone()
     }
 
     /// What each job has come to, over all shards; each with the place below which its shares may begin.
@@ -42,6 +47,23 @@ impl Cluster {
         Ok(all)
     }
 
+    /// As [`Self::tallies`], without the shards that do not answer in time.
+    pub async fn partial_tallies(&self, jobs: Vec<(JobKey, u64)>, deadline: Duration) -> JobTallies {
+        let mut counted = JobTallies::new(jobs.len(), self.running.config.shards);
+        if jobs.is_empty() {
+            return counted;
+        }
+        let requests = self.shards().map(|shard| {
+            let jobs = jobs.clone();
+            self.running.asking.leader(shard, TallyJobs { shard, jobs }, deadline)
+        });
+        let answers = futures::future::join_all(requests).await;
+        for (shard, answer) in self.shards().zip(answers) {
+            counted.add(shard, answer.ok());
+        }
+        counted
+    }
+
     /// Shares of a job over all shards, in the order of their devices. A page may hold fewer than it could, or none,
     /// and say where to go on.
     ///
@@ -63,7 +85,7 @@ impl Cluster {
     }
 
     /// The place of the first share that does not belong to the lowest `count` of those waiting; `None`: there are no
-    /// more than that.
+    /// more than that. The `missing` shards are left out.
     ///
     /// # Errors
     /// As [`Self::tallies`].
@@ -71,9 +93,10 @@ impl Cluster {
         &self,
         at: JobKey,
         count: u32,
+        missing: &[ShardId],
         deadline: Duration,
     ) -> Result<Option<u32>, CallError> {
-        let asks = self.shards().map(|shard| {
+        let asks = self.shards().filter(|shard| !missing.contains(shard)).map(|shard| {
             let count = count + 1;
             let ask = LowestPlaces { shard, at, count };
             self.running.asking.leader(shard, ask, deadline)

@@ -4,6 +4,7 @@
 
 mod driver;
 mod foreman;
+mod outage;
 pub mod progress;
 mod rate_limiter;
 
@@ -16,6 +17,8 @@ use actors::shell::supervisor::TaskError;
 use crate::catalog::jobs::{JobKey, Stage};
 use crate::catalog::{Job, Jobs};
 use crate::Cluster;
+
+pub use outage::has_enough_shards;
 
 /// Before a part that failed begins again.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -97,20 +97,32 @@ pub fn next(job: &Job, tally: &Tally, (shards, now): (u16, Timestamp), level: Le
             Step::Nothing
         };
     }
-    if !job.is_addressed(shards) {
-        return Step::Nothing;
-    }
-    if counts.open() == 0 {
+    let is_addressed = job.is_addressed(shards);
+    if is_addressed && counts.open() == 0 {
         return Step::Turn(Stage::Ended);
     }
     if exceeds_threshold(job, tally) {
         return Step::Turn(Stage::Stopping(Why::ByThreshold));
     }
+    match is_addressed {
+        true => wave_step(job, tally, now, level),
+        false => Step::Nothing,
+    }
+}
+
+/// Whether the current wave has its minimum of devices that try the change.
+pub(super) fn has_minimum(job: &Job, tally: &Tally) -> bool {
+    let wave = job.waves.len().checked_sub(1).and_then(|at| job.plan.waves.get(at));
+    wave.is_none_or(|wave| candidates(tally) >= wave.min.max(1))
+}
+
+/// The next step of the waves of a job that has open executions and is within its threshold.
+pub(super) fn wave_step(job: &Job, tally: &Tally, now: Timestamp, level: Level) -> Step {
     let is_early = job.plan.start.is_some_and(|start| now < start);
     if job.stage == Stage::Paused || is_last(job) || is_early {
         return Step::Nothing;
     }
-    let all = counts.all();
+    let all = tally.counts.all();
     if job.waves.is_empty() || job.proven_since == Some(Job::ADVANCED) {
         return Step::Open(reach(job, job.waves.len(), all));
     }

@@ -262,6 +262,8 @@ export interface Job {
   ended_at: string | null;
   until: string;
   addressed: number;
+  /** The counts leave out the devices of some shards. */
+  partial: boolean;
   open: number;
   counts: Record<string, number>;
   reasons: Record<string, number>;

@@ -143,7 +143,7 @@ function AlarmPanel({ alarms: { body, problem } }: { alarms: Told<OpenAlarms[]> 
 export const waitsForSomebody = (job: Job) => job.ended_at === null && (job.state === 'paused' || job.state === 'held');
 
 function WaitingJobs() {
-  const { body, problem } = useAsk<Page<Job>>({ path: '/api/v1/jobs', query: { limit: JOBS_MAX } }, SELDOM_MS);
+  const { body, problem } = useAsk<Page<Job>>({ path: '/api/v1/jobs', query: { limit: JOBS_MAX, partial: true } }, SELDOM_MS);
   const open = (body?.items ?? []).filter((job) => job.ended_at === null);
   const waiting = open.filter(waitsForSomebody);
   const runs = open.length - waiting.length;

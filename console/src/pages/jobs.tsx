@@ -15,7 +15,8 @@ const STATES = ['done', 'working', 'sent', 'waiting', 'refused', 'failed', 'miss
 const AGAIN = new Set(['refused', 'failed', 'missed', 'cancelled']);
 const TONES: Record<string, Tone> = { running: 'busy', addressing: 'busy', paused: 'warn', held: 'warn', stopped: 'bad' };
 
-function stateBadge({ state, counts: { done = 0 }, addressed }: Job) {
+function stateBadge({ state, counts: { done = 0 }, addressed, partial }: Job) {
+  if (partial && state !== 'addressing') return <Badge tone={state === 'stopped' ? 'bad' : 'warn'}>{state}, partial counts</Badge>;
   if (state !== 'ended') return <Badge tone={TONES[state] ?? 'plain'}>{state}</Badge>;
   if (addressed === 0) return <Badge>ended, no devices</Badge>;
   if (done === addressed) return <Badge tone="good">ended</Badge>;
@@ -23,7 +24,7 @@ function stateBadge({ state, counts: { done = 0 }, addressed }: Job) {
 }
 
 export function Jobs() {
-  const asked = { path: '/api/v1/jobs', query: { limit: 100 } };
+  const asked = { path: '/api/v1/jobs', query: { limit: 100, partial: true } };
   const may = useMay();
   const { body, problem } = useAsk<Page<Job>>(asked, 3_000);
   return (
@@ -76,18 +77,18 @@ export function JobView({ id }: { id: string }) {
   const may = useMay();
   const [state, setState] = useWord('state');
   const path = `/api/v1/jobs/${encodeURIComponent(id)}`;
-  const { body: job, problem, again } = useAsk<Job>({ path }, 2_000);
+  const { body: job, problem, again } = useAsk<Job>({ path, query: { partial: true } }, 2_000);
   const steer = (what: string) => ask({ method: 'POST', path: `${path}/${what}` }).then(again);
   const states = [...AGAIN].filter((each) => job?.counts[each] && (!state || state === each));
   const devicesIn = (states: string[]) => plural(states.reduce((sum, each) => sum + (job?.counts[each] ?? 0), 0), 'device');
   const retried = devicesIn(states);
-  const unfinished = devicesIn(['working', 'sent', 'waiting']);
+  const unfinished = `${job?.partial ? 'at least ' : ''}${devicesIn(['working', 'sent', 'waiting'])}`;
   const retry = async () => {
     const { body } = await ask<Job>({ method: 'POST', path: `${path}/retry`, body: { states } });
     location.hash = to(['jobs', body.id]);
   };
   const isOver = Boolean(job?.ended_at) || job?.state === 'stopped';
-  const canRetry = isOver && states.length > 0;
+  const canRetry = isOver && !job?.partial && states.length > 0;
   return (
     <View
       title={job?.name ?? id}

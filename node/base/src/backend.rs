@@ -19,7 +19,7 @@ use cluster::api::{
     ReceiptState, ReplicaDigest, SessionCommit, SharePage, ShareQuery, TelemetryPage, TelemetryQuery,
 };
 use cluster::audit::{AuditAsk, AuditTold, ChainId, Found, Head, Note, Search};
-use cluster::catalog::jobs::{JobKey, Tally};
+use cluster::catalog::jobs::{JobKey, JobTallies, Tally};
 use cluster::catalog::{Access, Catalog, Definitions, Jobs, Tenants};
 use cluster::faults::Faults;
 use cluster::figures::NodeHistory;
@@ -150,6 +150,10 @@ pub trait Backend: Send + Sync + 'static {
         _deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<Vec<Tally>, CallError>> {
         Box::pin(std::future::ready(Ok(vec![Tally::default(); jobs.len()])))
+    }
+    /// The same without the shards that do not answer in time.
+    fn partial_tallies(&self, jobs: Vec<(JobKey, u64)>, _deadline: Duration) -> LocalBoxFuture<'_, JobTallies> {
+        Box::pin(std::future::ready(JobTallies::new(jobs.len(), 0)))
     }
     fn shares(&self, _query: ShareQuery, _deadline: Duration) -> LocalBoxFuture<'_, Result<SharePage, CallError>> {
         Box::pin(std::future::ready(Ok(SharePage::default())))
@@ -568,6 +572,10 @@ impl Backend for KeyWrapping {
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<Vec<Tally>, CallError>> {
         Box::pin(self.0.tallies(jobs, deadline))
+    }
+
+    fn partial_tallies(&self, jobs: Vec<(JobKey, u64)>, deadline: Duration) -> LocalBoxFuture<'_, JobTallies> {
+        Box::pin(self.0.partial_tallies(jobs, deadline))
     }
 
     fn shares(&self, query: ShareQuery, deadline: Duration) -> LocalBoxFuture<'_, Result<SharePage, CallError>> {

@@ -497,9 +497,9 @@ fn no_such_bytes(size: u64) -> HttpResponse {
 
 fn not_given(why: NotGiven) -> Problem {
     let kind = match &why {
-        NotGiven::Changed | NotGiven::Ended(_) | NotGiven::Revoked(_) => Kind::LinkRefused,
+        NotGiven::Changed | NotGiven::Ended(_) | NotGiven::Revoked(_) | NotGiven::Withdrawn => Kind::LinkRefused,
         NotGiven::Missing => Kind::ArtifactNotFound,
-        NotGiven::Absent | NotGiven::Unavailable => Kind::NotReady,
+        NotGiven::Absent | NotGiven::Unavailable | NotGiven::OrderUnknown => Kind::NotReady,
         NotGiven::Busy => Kind::Overloaded,
         NotGiven::Invalid(_) => Kind::BadParameter,
         NotGiven::Unreadable => Kind::Internal,

@@ -65,8 +65,8 @@ pub struct ConfigurationList {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ConfigurationPut {
     pub configuration: Option<ConfigurationView>,
-    /// The job of the last change; null if that job is no longer kept.
-    pub job: Option<JobView>,
+    /// The job of the last change.
+    pub job: JobView,
     /// `false`: the same configuration was stored already, and no job was created.
     pub changed: bool,
 }
@@ -142,7 +142,7 @@ pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse
     responses((status = 200, description = "It is stored, and the job applies it to matching devices. An identical configuration changes nothing", body = ConfigurationPut),
         (status = 409, description = "Its last change is still on its way, or there are 100 of them")))]
 pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let given: ConfigurationGiven = body.object(&[JSON])?;
+    let given: ConfigurationGiven = body.exact_object(&[JSON])?;
     let condition = match &given.condition {
         Value::Bool(true) => String::new(),
         Value::String(text) => read_condition(text)?,
@@ -245,10 +245,7 @@ pub(super) async fn bring(
     };
     let JobCreated(job) = admin(context, Box::new(job)).await?;
     let changed = job > jobs.last;
-    let job = match changed || jobs.job((context.tenant, job)).is_some() {
-        true => Some(told(context, job).await?),
-        false => None,
-    };
+    let job = told(context, job).await?;
     let jobs = context.app.backend.jobs();
     let record = jobs.configuration(context.tenant, &id);
     Ok(ConfigurationPut {

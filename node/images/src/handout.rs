@@ -8,7 +8,7 @@ use actors::device::JobId;
 use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
 use bytes::Bytes;
-use cluster::catalog::{Images, Tenants};
+use cluster::catalog::{Images, Jobs, Tenants};
 use cluster::images::{ImageStore, UPLOADS_MAX};
 use cluster::quota::{Resource, TenantPermit, TenantPool};
 use cluster::Cluster;
@@ -30,6 +30,7 @@ pub struct Parts {
     pub store: Arc<ImageStore>,
     pub images: watch::Receiver<Arc<Images>>,
     pub tenants: watch::Receiver<Arc<Tenants>>,
+    pub jobs: watch::Receiver<Arc<Jobs>>,
     pub key: LinkKey,
 }
 
@@ -53,6 +54,10 @@ pub enum NotGiven {
     Ended(String),
     #[error("the link is revoked, because job {0} was stopped or has ended")]
     Revoked(JobId),
+    #[error("the device's firmware order was withdrawn; discard the download and wait for a new order")]
+    Withdrawn,
+    #[error("failed to read the device's firmware order; ask again in a moment")]
+    OrderUnknown,
     #[error("there is no such image")]
     Missing,
     #[error("this node is still fetching the image; ask again in a moment")]
@@ -80,9 +85,9 @@ impl NotGiven {
     /// As HTTP has it.
     pub fn status(&self) -> u16 {
         match self {
-            Self::Changed | Self::Ended(_) | Self::Revoked(_) => 403,
+            Self::Changed | Self::Ended(_) | Self::Revoked(_) | Self::Withdrawn => 403,
             Self::Missing => 404,
-            Self::Absent | Self::Unavailable => 503,
+            Self::Absent | Self::Unavailable | Self::OrderUnknown => 503,
             Self::Busy => 429,
             Self::Invalid(_) => 400,
             Self::Unreadable => 500,
@@ -109,6 +114,7 @@ impl Handout {
             store: cluster.image_store(),
             images: cluster.images(),
             tenants: cluster.tenants(),
+            jobs: cluster.watch_jobs(),
             key,
         };
         parts.store.set_rate(settings.bytes_per_sec);
@@ -130,6 +136,13 @@ impl Handout {
 
     pub fn images(&self) -> Arc<Images> {
         self.parts.images.borrow().clone()
+    }
+
+    /// Whether a kept job of the tenant installs the image, or did.
+    pub fn is_used_by_job(&self, tenant: TenantId, id: ImageId) -> bool {
+        let (jobs, digits) = (self.parts.jobs.borrow().clone(), id.digits());
+        let mut kept = jobs.of(tenant);
+        kept.any(|(_, job)| job.plan.firmware_order_contains(&digits))
     }
 
     /// To be held during an upload. `None`: the tenant has used its share of this node's concurrent uploads.

@@ -3,21 +3,28 @@
 //! A piece comes when it is its turn, whatever else the connection does meanwhile. What is refused is told on a
 //! topic of its own: a piece is nothing but bytes of the image.
 
-use actors::id::{DeviceId, ImageId};
+use std::time::Duration;
+
+use actors::device::{Answer, Command, Section};
+use actors::id::{DeviceId, DeviceKey, ImageId};
+use actors::ports::{CallError, Reply};
 use actors::wire::topic;
 use bytes::Bytes;
 use node_images::{NotGiven, PieceRequest};
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
-use serde_json::json;
+use serde_json::{json, Value};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::child_requests::For;
 use super::connection::Connection;
 use super::inflight::{After, Outcome};
+use super::port::{ask, Devices};
 
 /// Pieces that one connection may wait for.
 const PIECES_MAX: usize = 4;
+/// How long a request waits for the device's twin.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What came of a request for a piece.
 #[derive(Debug)]
@@ -68,8 +75,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         piece.reserved = bytes;
         self.pieces += 1;
         let (mailbox, tenant) = (self.session.mailbox.clone(), self.key.tenant);
+        let devices = self.shared.devices.clone();
         actix_rt::spawn(async move {
-            piece.told = images.piece((tenant, id), asked).await;
+            let key = DeviceKey::new(tenant, piece.to.clone());
+            let allowed = match images.is_used_by_job(tenant, id) {
+                true => check_order(&*devices, &key).await,
+                false => Ok(()),
+            };
+            piece.told = match allowed {
+                Ok(()) => images.piece((tenant, id), asked).await,
+                Err(refusal) => Err(refusal),
+            };
             mailbox.piece(piece);
         });
     }
@@ -91,5 +107,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         };
         self.tell(topic, payload, None, None);
+    }
+}
+
+/// Fails if the device's firmware order was withdrawn, which leaves an empty `desired.firmware`.
+async fn check_order(devices: &dyn Devices, device: &DeviceKey) -> Result<(), NotGiven> {
+    match tokio::time::timeout(ORDER_TIMEOUT, ask(devices, device, Command::ReadTwin)).await {
+        Ok(Ok(Reply {
+            answer: Answer::Twin(twin),
+            ..
+        })) => {
+            let desired = &twin.sections[Section::Desired as usize].json;
+            let desired: Value = serde_json::from_str(desired).unwrap_or_default();
+            match desired["firmware"] == json!({}) {
+                true => Err(NotGiven::Withdrawn),
+                false => Ok(()),
+            }
+        }
+        // A device without a twin has no order.
+        Ok(Ok(_) | Err(CallError::Refused(_))) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(NotGiven::OrderUnknown),
     }
 }

@@ -32,6 +32,7 @@ impl World {
             store: Arc::new(ImageStore::alone(dir.path()).unwrap()),
             images,
             tenants: watch::channel(Arc::new(Tenants::default())).1,
+            jobs: watch::channel(Arc::default()).1,
             key: LinkKey::derived_from(&Secret(b"of the tests".to_vec())),
         };
         let handout = Handout::new(parts, &Artifacts::default());

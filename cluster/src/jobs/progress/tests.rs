@@ -62,7 +62,7 @@ pub fn running_job() -> Job {
     }
 }
 
-fn tally(counts: &[(Why, u64)]) -> Tally {
+pub fn tally(counts: &[(Why, u64)]) -> Tally {
     Tally {
         counts: Counts(BTreeMap::from_iter(counts.iter().copied())),
         queued: 0,
@@ -136,6 +136,8 @@ fn nothing_ends_before_every_shard_was_told() {
     let mut job = job();
     job.addressed.clear();
     assert_eq!(step(&job, &[(Why::Proved, 50)]), Step::Nothing);
+    let stop = Step::Turn(Stage::Stopping(Why::ByThreshold));
+    assert_eq!(step(&job, &[(Why::Error, 50)]), stop, "the threshold applies anyway");
     job.stage = Stage::Stopping(Why::ByPerson);
     assert_eq!(step(&job, &[(Why::ByPerson, 50)]), Step::Nothing);
 }

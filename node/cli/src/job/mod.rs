@@ -138,14 +138,19 @@ pub async fn run(command: JobCommand, format: Format) -> Result<u8, Failure> {
         JobCommand::Run(run) => return run.run(output).await,
         JobCommand::Watch(one) => return watch::watch(&client(&one.target)?, &one.id, output).await,
         JobCommand::List { limit, cursor, target } => {
-            let wanted = Wanted {
+            let wanted = || Wanted {
                 cursor: "cursor",
-                from: cursor,
+                from: cursor.clone(),
                 limit,
             };
-            shown::jobs(output, &list(&target, PATH, &[], wanted).await?);
+            let page = match list(&target, PATH, &[("partial", Some("true".to_owned()))], wanted()).await {
+                // A node of an earlier version refuses the parameter.
+                Err(failure) if failure.exit == Exit::BadInput => list(&target, PATH, &[], wanted()).await?,
+                page => page?,
+            };
+            shown::jobs(output, &page);
         }
-        JobCommand::Show(one) => shown::job(output, &ask(&one, Method::GET, "", None).await?),
+        JobCommand::Show(one) => shown::job(output, &ask(&one, Method::GET, "?partial=true", None).await?),
         JobCommand::Pause(one) => act(&one, "pause", output).await?,
         JobCommand::Resume(one) => act(&one, "resume", output).await?,
         JobCommand::Advance(one) => act(&one, "advance", output).await?,

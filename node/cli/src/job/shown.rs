@@ -36,6 +36,11 @@ fn ended(job: &Value) -> u64 {
     ENDED.iter().map(|state| number(&job["counts"][*state])).sum()
 }
 
+fn addressed(job: &Value) -> String {
+    let mark = if job["partial"] == true { " (partial)" } else { "" };
+    format!("{}{mark}", grouped(number(&job["addressed"])))
+}
+
 pub fn headline(job: &Value) -> String {
     let head = format!(
         "job {} ({}) is {}",
@@ -56,12 +61,7 @@ pub fn glance(job: &Value) -> String {
         (count > 0).then(|| format!("{} {state}", grouped(count)))
     });
     let counts: Vec<String> = counts.collect();
-    format!(
-        "{}; of {}: {}",
-        headline(job),
-        grouped(number(&job["addressed"])),
-        counts.join(", ")
-    )
+    format!("{}; of {}: {}", headline(job), addressed(job), counts.join(", "))
 }
 
 pub fn job(output: Output, job: &Value) {
@@ -71,7 +71,7 @@ pub fn job(output: Output, job: &Value) {
     output::line(&headline(job));
     output::line(&format!(
         "devices addressed: {}; until {}; begun by {} at {}",
-        grouped(number(&job["addressed"])),
+        addressed(job),
         text(&job["until"]),
         text(&job["by"]),
         text(&job["created_at"])
@@ -157,14 +157,14 @@ pub fn jobs(output: Output, page: &Value) {
     }
     let row = |job: &Value| {
         let [id, name, state, created] = ["id", "name", "state", "created_at"].map(|key| text(&job[key]));
-        let [addressed, done] = [&job["addressed"], &job["counts"]["done"]].map(|count| grouped(number(count)));
+        let done = grouped(number(&job["counts"]["done"]));
         let open = number(&job["addressed"]).saturating_sub(ended(job));
         let failed = WORTH_A_RETRY.iter().map(|state| number(&job["counts"][*state])).sum();
         vec![
             id,
             name,
             state,
-            addressed,
+            addressed(job),
             done,
             grouped(failed),
             grouped(open),
@@ -241,6 +241,10 @@ mod tests {
         );
         assert!(advice(&job)[1].ends_with("holdfast job retry j-17 --state missed,refused"));
         assert!(advice(&firmware("running")).is_empty());
+        assert_eq!(
+            addressed(&json!({"addressed": 7000, "partial": true})),
+            "7,000 (partial)"
+        );
     }
 
     #[test]

@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// # Errors
 /// There is no such job, or the token does not permit to see it. Nodes that do not answer are waited for.
 pub async fn watch(client: &Client, id: &str, output: Output) -> Result<u8, Failure> {
-    let path = format!("{PATH}/{}", escape(id));
+    let path = format!("{PATH}/{}?partial=true", escape(id));
     let mut progress = Progress::new();
     loop {
         match client.get(&path).await {
@@ -40,9 +40,10 @@ pub async fn watch(client: &Client, id: &str, output: Output) -> Result<u8, Fail
     }
 }
 
-/// A stopped job still waits for devices that were at it.
+/// A stopped job still waits for devices that were at it. Partial counts allow no verdict.
 fn is_over(job: &Value) -> bool {
     match job["state"].as_str() {
+        _ if job["partial"] == true => false,
         Some("ended") => true,
         Some("stopped") => ["waiting", "sent", "working"]
             .iter()
@@ -82,6 +83,8 @@ mod tests {
             let job = json!({ "state": state, "addressed": 2, "counts": counts });
             assert_eq!((is_over(&job), verdict(&job)), (is_ended, exit), "{job}");
         }
+        let partial = json!({ "state": "ended", "partial": true, "addressed": 2, "counts": { "done": 2 } });
+        assert!(!is_over(&partial));
         let with_unknown_id = json!({ "state": "ended", "addressed": 2, "unknown": 1, "counts": { "done": 2 } });
         assert_eq!(verdict(&with_unknown_id), Exit::Violation);
     }

@@ -13,7 +13,7 @@ use actors::id::{DeviceId, DeviceKey, ImageId};
 use actors::time::Timestamp;
 use cluster::admin::{CreateJob, JobCreated, SteerJob, Steering};
 use cluster::api::{DeviceQuery, ShareQuery};
-use cluster::catalog::jobs::Stage;
+use cluster::catalog::jobs::{JobTallies, Stage};
 use cluster::catalog::plan::{condition, Target};
 use cluster::catalog::Job;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -41,6 +41,8 @@ const SAMPLE: usize = 10;
 const UNKNOWN_TOLD: usize = 100;
 /// Devices that are looked at at once.
 const READS: usize = 64;
+/// How long partial counts wait for a shard. Longer than a leader election.
+const PARTIAL_DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -62,7 +64,7 @@ pub struct CreateParams {
 pub async fn create(context: Context, payload: web::Payload) -> Result<HttpResponse, Problem> {
     let body = super::large_body::job(&context, payload).await?;
     let params: CreateParams = params(&context.request)?;
-    let given: JobGiven = body.object(&[JSON])?;
+    let given: JobGiven = body.exact_object(&[JSON])?;
     let link = |id, until| match artifacts::link(&context, id, until) {
         Ok(artifacts::LinkView { url, size, .. }) => Ok(Linked { url, size }),
         Err(problem) => Err(Mistake::Image(problem.detail)),
@@ -185,42 +187,43 @@ async fn find(context: &Context, text: &str) -> Result<(JobId, Arc<Job>), Proble
     job.map(|job| (id, job)).ok_or_else(|| missing(text))
 }
 
-/// The job as all shards say that it is.
+/// The job after a change. The change has taken effect, so a missing shard is no reason to fail the request.
 pub(super) async fn told(context: &Context, id: JobId) -> Result<JobView, Problem> {
     let (id, job) = find(context, &id.to_string()).await?;
-    let stage = job.stage;
-    let mut views = views(context, vec![(id, job)]).await.map_err(|mut problem| {
-        if problem.kind != Kind::Overloaded {
-            problem.detail = without_counts(id, stage);
-        }
-        problem
-    })?;
+    let mut views = views(context, vec![(id, job)], true).await?;
     views.pop().ok_or_else(|| missing(&id.to_string()))
 }
 
-/// Explains the state of a job whose counts cannot be read. A request that changed the job has taken effect.
+/// Explains the state of a job whose counts cannot be read.
 fn without_counts(id: JobId, stage: Stage) -> String {
-    let effect = match stage {
-        Stage::Addressing | Stage::Running => {
-            " Until it does, no wave opens and the failure threshold applies to the other shards."
-        }
-        _ => "",
-    };
     format!(
-        "job {id} is {}, but its counts are unavailable because a shard does not answer.{effect} See `holdfast cluster \
-         status`",
+        "job {id} is {}, but its counts are unavailable because a shard does not answer. Add `partial=true` for the \
+         counts of the other shards, and see `holdfast cluster status`",
         stage.told()
     )
 }
 
-async fn views(context: &Context, jobs: Vec<(JobId, Arc<Job>)>) -> Result<Vec<JobView>, Problem> {
+/// `allows_partial`: a shard that does not answer is left out, instead of failing the request.
+async fn views(context: &Context, jobs: Vec<(JobId, Arc<Job>)>, allows_partial: bool) -> Result<Vec<JobView>, Problem> {
     let asked = jobs
         .iter()
         .map(|(id, job)| ((context.tenant, *id), job.opened))
         .collect();
-    let tallies = context.app.backend.tallies(asked, context.left());
-    let tallies = context.finish(tallies, Ask::Read).await?;
-    let views = jobs.iter().zip(&tallies);
+    let backend = &context.app.backend;
+    let counted = if allows_partial {
+        backend
+            .partial_tallies(asked, context.left().min(PARTIAL_DEADLINE))
+            .await
+    } else {
+        JobTallies {
+            tallies: context
+                .finish(backend.tallies(asked, context.left()), Ask::Read)
+                .await?,
+            missing: Vec::new(),
+            shard_count: backend.shard_count(),
+        }
+    };
+    let views = jobs.iter().zip(&counted.tallies);
     let restore = context.app.backend.definitions().restore();
     let is_enabled = context.app.backend.tenants().borrow().is_enabled(context.tenant);
     let hold = match (is_enabled, context.app.backend.caught_up()) {
@@ -238,17 +241,34 @@ async fn views(context: &Context, jobs: Vec<(JobId, Arc<Job>)>) -> Result<Vec<Jo
         if job.is_held_by(restore) && job.stage != Stage::Paused {
             (view.state, view.why) = ("paused", super::restore::JOB_PAUSED.to_owned());
         }
+        view.mark_partial(job, tally, &counted);
         view
     });
     Ok(views.collect())
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct GetParams {
+    /// `true`: while a shard is unavailable, answer with the counts of the other shards instead of 503.
+    #[serde(default)]
+    partial: bool,
+}
+
 #[utoipa::path(get, path = "/api/v1/jobs/{id}", tag = "jobs", operation_id = "getJob",
-    params(("id" = String, Path, description = "Job, as `j-17`")),
+    params(("id" = String, Path, description = "Job, as `j-17`"), GetParams),
     responses((status = 200, description = "The job, and how many devices are in which state", body = JobView)))]
 pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let (id, _) = find(&context, &id).await?;
-    Ok(HttpResponse::Ok().json(told(&context, id).await?))
+    let GetParams { partial } = params(&context.request)?;
+    let (id, job) = find(&context, &id).await?;
+    let stage = job.stage;
+    let mut views = views(&context, vec![(id, job)], partial).await.map_err(|mut problem| {
+        if problem.kind != Kind::Overloaded {
+            problem.detail = without_counts(id, stage);
+        }
+        problem
+    })?;
+    Ok(HttpResponse::Ok().json(views.pop().ok_or_else(|| missing(&id.to_string()))?))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -259,6 +279,9 @@ pub struct ListParams {
     limit: Option<String>,
     /// `next` of the page before.
     cursor: Option<String>,
+    /// `true`: while a shard is unavailable, answer with the counts of the other shards instead of 503.
+    #[serde(default)]
+    partial: bool,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
     _timeout_ms: Option<String>,
@@ -281,7 +304,7 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
     let more = page.len() > limit;
     page.truncate(limit);
     let next = page.last().filter(|_| more).map(|(id, _)| id.to_string());
-    let items = views(&context, page).await?;
+    let items = views(&context, page, params.partial).await?;
     Ok(HttpResponse::Ok().json(JobList { items, next }))
 }
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use actors::device::jobs::{ShareState, EVERYBODY};
 use actors::device::{JobId, Why};
 use cluster::api::ShareTold;
-use cluster::catalog::jobs::Tally;
-use cluster::catalog::plan::{Rate, WHOLE};
+use cluster::catalog::jobs::{JobTallies, Stage, Tally};
+use cluster::catalog::plan::WHOLE;
 use cluster::catalog::Job;
-use cluster::jobs::progress;
+use cluster::jobs::{has_enough_shards, progress};
 use node_base::{clock, stamp};
 use serde::Serialize;
 use serde_json::Value;
@@ -44,6 +44,11 @@ pub struct JobView {
     /// By `state/reason`.
     pub reasons: BTreeMap<String, u64>,
     pub waves: Vec<WaveView>,
+    /// `true`: `addressed`, `counts` and `reasons` leave out devices, because a shard is unavailable or has not yet
+    /// assigned the job to its devices.
+    pub partial: bool,
+    /// The shards that did not answer.
+    pub missing_shards: Vec<u16>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -52,9 +57,8 @@ pub struct WaveView {
     pub min: u64,
     /// As `500/min` or `10/h`; null: unlimited.
     pub rate: Option<String>,
-    /// The same per minute; a fraction for a rate such as `10/h`.
-    #[schema(value_type = Option<f64>)]
-    pub rate_per_min: Option<Value>,
+    /// The same in whole devices per minute, rounded down: 0 for `10/h`.
+    pub rate_per_min: Option<u32>,
     /// Null: it has not opened.
     pub opened_at: Option<String>,
 }
@@ -69,7 +73,7 @@ impl JobView {
             share: f64::from(wave.share) / f64::from(WHOLE),
             min: wave.min,
             rate: wave.rate.map(|rate| rate.to_string()),
-            rate_per_min: wave.rate.map(per_minute),
+            rate_per_min: wave.rate.map(|rate| rate.per_hour() / 60),
             opened_at: job.waves.get(at).copied().map(stamp::text),
         });
         Self {
@@ -89,15 +93,34 @@ impl JobView {
             counts: counts.into_iter().collect(),
             reasons: reasons.map(|(why, count)| (reason(*why), *count)).collect(),
             waves: waves.collect(),
+            partial: false,
+            missing_shards: Vec::new(),
         }
     }
-}
 
-/// A whole number stays an integer in JSON.
-fn per_minute(rate: Rate) -> Value {
-    match rate.is_hourly() {
-        true => (f64::from(rate.per_hour()) / 60.0).into(),
-        false => (rate.per_hour() / 60).into(),
+    /// Marks counts that leave out devices, and names the missing shards in `why`.
+    pub fn mark_partial(&mut self, job: &Job, tally: &Tally, counted: &JobTallies) {
+        self.missing_shards = counted.missing.iter().map(|shard| shard.0).collect();
+        self.partial = !counted.missing.is_empty() || !job.is_addressed(counted.shard_count);
+        if counted.missing.is_empty() {
+            return;
+        }
+        let shards: Vec<String> = self.missing_shards.iter().map(u16::to_string).collect();
+        let mut notes = vec![
+            std::mem::take(&mut self.why),
+            format!("counts are partial (unavailable shards: {})", shards.join(", ")),
+        ];
+        if job.stage == Stage::Running && self.state != "paused" {
+            if job.opened < EVERYBODY && !has_enough_shards(counted.missing.len(), counted.shard_count) {
+                self.state = "held";
+                notes.push("no wave opens until half of the shards answer".to_owned());
+            } else if tally.counts.open() == 0 {
+                self.state = "held";
+                notes[0] = "the job has ended on all available shards".to_owned();
+            }
+        }
+        notes.retain(|note| !note.is_empty());
+        self.why = notes.join("; ");
     }
 }
 

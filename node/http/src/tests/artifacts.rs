@@ -46,6 +46,7 @@ fn images(settings: Artifacts) -> Images {
         store: Arc::new(ImageStore::alone(dir.path()).unwrap()),
         images: fake.images.subscribe(),
         tenants: fake.tenants.subscribe(),
+        jobs: tokio::sync::watch::channel(Arc::default()).1,
         key: LinkKey::derived_from(&Secret(b"of the tests".to_vec())),
     };
     let handout = Handout::new(parts, &settings);
