@@ -269,6 +269,9 @@ impl Rows {
         if !ENDED.contains(&row.state.as_str()) {
             let what = format!("is over, and this device is still {}", row.state);
             findings.violate(violation(Fact::EveryShareEnds, &row.device, note, 0, what));
+        } else if row.state != "done" && note.required.contains(&row.device) {
+            let what = format!("this device must finish it, but is {}", row.state);
+            findings.violate(violation(Fact::EveryShareEnds, &row.device, note, 0, what));
         }
     }
 
@@ -435,6 +438,23 @@ mod tests {
             }
             all.compare(&json!({"counts": {"done": 2, "sent": 0}}), &note(), &mut findings);
             assert_eq!(facts(&findings), broken, "{rows:?}");
+        }
+    }
+
+    #[test]
+    fn a_required_device_must_be_done() {
+        let note = JobNote {
+            required: ["sleeper".to_owned()].into(),
+            ..note()
+        };
+        for (device, state, violations) in [("sleeper", "done", 0), ("sleeper", "missed", 1), ("lost", "missed", 0)] {
+            let row = Row {
+                device: device.into(),
+                state: state.into(),
+            };
+            let mut findings = Findings::default();
+            Rows::default().add(&row, &note, &mut findings);
+            assert_eq!(facts(&findings).len(), violations, "{device} {state}");
         }
     }
 

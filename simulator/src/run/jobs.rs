@@ -2,6 +2,7 @@
 //!
 //! What was seen goes into `jobs.json`. Whether it was right is the audit's to say.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
@@ -53,6 +54,19 @@ pub struct JobNote {
     pub wrong: u64,
     /// When, and how; the first ones.
     pub sums: Vec<(u64, String)>,
+    /// The devices of the fleets in `must_finish`.
+    #[serde(default)]
+    pub required: BTreeSet<String>,
+    /// Whether the job has a result on all of them.
+    #[serde(default)]
+    pub required_ended: bool,
+}
+
+impl JobNote {
+    /// Whether a device that must finish the job has no result yet.
+    pub fn is_awaited(&self) -> bool {
+        !self.required.is_empty() && !self.required_ended
+    }
 }
 
 /// Says what is wrong with the counts of a job, if something is. `before`: how many devices it addressed earlier.
@@ -162,6 +176,7 @@ impl Office {
                 self.dir.write_json(FILE, &self.notes)?;
             }
             self.look().await;
+            self.check_required().await?;
             tokio::time::sleep(LOOK_EVERY).await;
         }
         self.dir.write_json(FILE, &self.notes)
@@ -209,6 +224,10 @@ impl Office {
                         id,
                         tenant,
                         at_us: self.clock.now_us(),
+                        required: self
+                            .devices_of(|fleet| job.must_finish.iter().any(|name| name == fleet))
+                            .into_iter()
+                            .collect(),
                         ..Default::default()
                     })
                 }
@@ -233,18 +252,51 @@ impl Office {
             }
         }
         if !order.contains_key("where") && !order.contains_key("devices") {
-            let (loaded, roster) = (&self.plan.loaded, &self.plan.roster);
-            let fleets = loaded.scenario.fleet.iter().enumerate();
-            let fleets = fleets.filter(|(_, fleet)| is_for(job, &fleet.name));
-            let subjects = fleets.flat_map(|(at, _)| roster.subjects_of(at));
-            let devices = subjects.map(|subject| roster.subject_id(loaded, subject));
-            let ids: Vec<String> = devices
-                .filter(|(_, gateway)| gateway.is_none())
-                .map(|(id, _)| id)
-                .collect();
-            order.insert("devices".into(), json!(ids));
+            order.insert("devices".into(), json!(self.devices_of(|fleet| is_for(job, fleet))));
         }
         order.into()
+    }
+
+    /// The ids of the devices of the selected fleets, without the children of gateways.
+    fn devices_of(&self, is_selected: impl Fn(&str) -> bool) -> Vec<String> {
+        let (loaded, roster) = (&self.plan.loaded, &self.plan.roster);
+        let fleets = loaded.scenario.fleet.iter().enumerate();
+        let fleets = fleets.filter(|(_, fleet)| is_selected(&fleet.name));
+        let subjects = fleets.flat_map(|(at, _)| roster.subjects_of(at));
+        let devices = subjects.map(|subject| roster.subject_id(loaded, subject));
+        devices
+            .filter(|(_, gateway)| gateway.is_none())
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// Records when the required devices of a job have a result. A drill keeps the fleet running until then.
+    async fn check_required(&mut self) -> io::Result<()> {
+        let mut has_changed = false;
+        for note in self
+            .notes
+            .iter_mut()
+            .filter(|note| note.is_awaited() && note.addressed.is_some())
+        {
+            let path = format!(
+                "/api/v1/jobs/{}/devices?state=waiting,sent,working&limit=1000",
+                escape(&note.id)
+            );
+            let Reply::Ok(bytes) = self.api.of(note.tenant.as_deref()).once(Method::GET, &path, None).await else {
+                continue;
+            };
+            let page: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+            let is_required = |row: &Value| row["device"].as_str().is_some_and(|id| note.required.contains(id));
+            let has_none = page["items"]
+                .as_array()
+                .is_some_and(|open| !open.iter().any(is_required));
+            note.required_ended = has_none && page["next"].is_null();
+            has_changed |= note.required_ended;
+        }
+        match has_changed {
+            true => self.dir.write_json(FILE, &self.notes),
+            false => Ok(()),
+        }
     }
 
     /// Stores an image of its own, and returns how the cluster calls it.
@@ -281,7 +333,7 @@ impl Office {
             let job: Value = serde_json::from_slice(&bytes).unwrap_or_default();
             note.looks += 1;
             let wrong = sum(&job, note.addressed);
-            if job["state"] != "addressing" && note.addressed.is_none() {
+            if job["state"] != "addressing" && job["partial"] != true && note.addressed.is_none() {
                 note.addressed = job["addressed"].as_u64();
             }
             if let Some(wrong) = wrong {

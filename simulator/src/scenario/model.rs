@@ -518,6 +518,9 @@ pub struct Job {
     /// For the devices of this fleet. Default: for all of the run; `where` or `devices` say it otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fleet: Option<String>,
+    /// Fleets on whose every device the job must be done; otherwise the audit fails.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub must_finish: Vec<String>,
     #[serde(flatten)]
     pub order: serde_json::Map<String, serde_json::Value>,
 }

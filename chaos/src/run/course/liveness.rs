@@ -37,6 +37,7 @@ impl Course<'_> {
                 Some(_) => {}
             }
         }
+        self.await_required_devices(began, bound)?;
         // The last seconds are what the hypothesis "after" is held against.
         self.residue(began, bound)?;
         self.presence = self.presence_now(began, bound)?;

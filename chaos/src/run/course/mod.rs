@@ -1,6 +1,7 @@
 //! The course of a drill.
 
 mod faults;
+mod jobs;
 mod liveness;
 mod residue;
 

@@ -32,6 +32,12 @@ impl Check {
                 );
             }
             let meant = |name: &String| job.fleet.as_ref().is_none_or(|fleet| fleet == name);
+            for name in &job.must_finish {
+                if !meant(name) || !scenario.fleet.iter().any(|fleet| fleet.name == *name) {
+                    let reason = format!("{name:?} is not a fleet that this job addresses");
+                    self.refuse(format!("{key}.must_finish"), reason);
+                }
+            }
             let fleets = scenario.fleet.iter().filter(|fleet| meant(&fleet.name));
             let devices: Vec<u64> = fleets.map(|fleet| u64::from(fleet.count)).collect();
             let says_whom = job.order.contains_key("where") || job.order.contains_key("devices");
