@@ -5,10 +5,12 @@
 
 const assert = require('node:assert/strict');
 const { execFileSync } = require('node:child_process');
+const fs = require('node:fs');
+const http = require('node:http');
 const net = require('node:net');
 const path = require('node:path');
 
-const { api, base, click, cluster, dialog, eventually, go, please, register, run, signIn } = require('./console_support');
+const { api, base, click, cluster, confirm, dialog, eventually, go, please, register, run, signIn } = require('./console_support');
 
 // Each is changed by a round trip through a JavaScript number.
 const NUMBERS = ['8944500102198304826', '89445001021983048261234', '0.12345678901234567890123', '1.0'];
@@ -170,6 +172,35 @@ function connect(id, node) {
   });
 }
 
+// A route's webhook fails while no alarm is open, and then recovers.
+async function failingDestination(page, headline) {
+  let status = 503;
+  const receiver = http.createServer((request, response) => {
+    request.resume().on('end', () => response.writeHead(status).end());
+  });
+  await new Promise((resolve) => receiver.listen(0, '127.0.0.1', resolve));
+  fs.appendFileSync(cluster.nodes[0].config, `\n[destinations.pager]\nurl = "http://127.0.0.1:${receiver.address().port}/"\n`);
+  await api('POST', 'node/reload');
+  await api('PUT', 'routes/all', { feed: 'telemetry', to: 'pager' });
+  await api('POST', 'devices/zone/telemetry', { t: 1 });
+
+  await go(page, '', 'Home');
+  await headline.getByText(/1 failing destination/).waitFor();
+  assert.match(await page.getByRole('list', { name: 'Failing destinations' }).textContent(), /pager.*503/);
+
+  await go(page, 'alarms', 'Alarms');
+  const row = page.getByRole('row').filter({ hasText: 'pager' });
+  await row.getByText('failing', { exact: true }).waitFor();
+  await confirm(page, 'Send test');
+  await row.getByText(/^Failed: .*503/).waitFor();
+  status = 200;
+  await confirm(page, 'Send test');
+  await row.getByText('Delivered.').waitFor();
+  await api('DELETE', 'routes/all');
+  await row.getByText('no failure').waitFor();
+  receiver.close();
+}
+
 run({
   async forms() {
     await register(['lab-1', 'lab-2'], { site: 'lab' });
@@ -196,6 +227,8 @@ run({
       assert.equal(await page.getByText(/No alarm/).count(), 0);
     }
     await page.unroute(alarmQueries);
+
+    await failingDestination(page, headline);
 
     // In device order, the critical alarm comes after more than a page of others.
     await api('PUT', 'rules/door-open', { raise: 'body.door = 1', severity: 'info' });

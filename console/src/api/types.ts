@@ -288,6 +288,11 @@ export interface Destination {
   last_error: string | null;
 }
 
+export interface DestinationFailures {
+  items: { tenant: string; destination: string; route: string | null; error: string }[];
+  complete: boolean;
+}
+
 export interface DestinationTest {
   delivered: boolean;
   error: string | null;

@@ -4,12 +4,37 @@ import { useState } from 'react';
 
 import { ask } from '../api/ask';
 import { useAsk } from '../api/hooks';
-import type { Destination, DestinationTest } from '../api/types';
+import type { Destination, DestinationFailures, DestinationTest } from '../api/types';
 import { useMay } from '../session';
 import { Action, Badge, Panel, Trouble } from '../ui/basics';
 import { Table } from '../ui/table';
 
 const PATH = '/api/v1/destinations';
+
+export interface DestinationHealth {
+  /** One entry for each failing destination. */
+  failing: { name: string; error: string }[];
+  /** The state of a destination could not be determined. */
+  isUnknown: boolean;
+  isLoading: boolean;
+}
+
+/** The destinations of all tenants if the token may read the cluster; otherwise those of its own tenant. */
+export function useDestinationHealth(every: number): DestinationHealth {
+  const seesCluster = useMay()('cluster:read');
+  const all = useAsk<DestinationFailures>(seesCluster ? { path: '/api/v1/cluster/destination-failures' } : null, every);
+  const own = useAsk<{ items: Destination[] }>(seesCluster ? null : { path: PATH }, every);
+  const errors = new Map<string, string>();
+  for (const { tenant, destination, error } of all.body?.items ?? []) errors.set(`${destination} (tenant ${tenant})`, error);
+  const listed = own.body?.items ?? [];
+  for (const { name, state, last_error } of listed) if (state === 'failing') errors.set(name, last_error ?? '');
+  const { problem, isLoading } = seesCluster ? all : own;
+  return {
+    failing: [...errors].map(([name, error]) => ({ name, error })),
+    isUnknown: !!problem || all.body?.complete === false || listed.some(({ state }) => state === 'unknown'),
+    isLoading,
+  };
+}
 
 function TestButton({ name }: { name: string }) {
   const [result, setResult] = useState('');

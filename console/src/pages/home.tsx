@@ -1,4 +1,4 @@
-/** The home page: cluster problems, open alarms by severity, and jobs that need attention. */
+/** The home page: cluster problems, failing destinations, open alarms by severity, and jobs that need attention. */
 
 import type { OpenAlarms } from '../api/counts';
 import { openAlarms } from '../api/counts';
@@ -10,6 +10,8 @@ import { tenant, to } from '../route';
 import { useMay, useSession } from '../session';
 import { Ago, Badge, Code, Empty, Panel, Trouble, View } from '../ui/basics';
 import { byUrgency, severityTone, stateOfAlarm } from './alarms';
+import type { DestinationHealth } from './destinations';
+import { useDestinationHealth } from './destinations';
 import { History } from './history';
 
 const OFTEN_MS = 5_000;
@@ -49,7 +51,7 @@ const alarmCount = ({ severity, alarms: { length }, isComplete }: OpenAlarms) =>
   `${isComplete ? '' : 'at least '}${plural(length, `${severity} alarm`)}`;
 
 /** Everything that rules out "all is well", including what could not be determined. Critical findings come first. */
-function findings(cluster: Told<Cluster>, alarms: Told<OpenAlarms[]>): Finding[] {
+function findings(cluster: Told<Cluster>, alarms: Told<OpenAlarms[]>, destinations: DestinationHealth): Finding[] {
   const found: Finding[] = [];
   const add = (isCritical: boolean, text: string) => found.push({ isCritical, text });
   for (const open of alarms.body ?? []) {
@@ -60,6 +62,8 @@ function findings(cluster: Told<Cluster>, alarms: Told<OpenAlarms[]>): Finding[]
   const serious = worries.filter((worry) => worry.serious).length;
   if (serious > 0) add(true, plural(serious, 'cluster problem'));
   if (worries.length > serious) add(false, plural(worries.length - serious, 'cluster warning'));
+  if (destinations.failing.length > 0) add(true, plural(destinations.failing.length, 'failing destination'));
+  if (destinations.isUnknown) add(false, 'destination status unknown');
   if (cluster.problem) add(true, 'cluster status unknown');
   if (alarms.problem) add(true, 'alarm status unknown');
   return found.sort((a, b) => Number(b.isCritical) - Number(a.isCritical));
@@ -67,8 +71,9 @@ function findings(cluster: Told<Cluster>, alarms: Told<OpenAlarms[]>): Finding[]
 
 function Status({ cluster, alarms }: { cluster: Told<Cluster>; alarms: Told<OpenAlarms[]> }) {
   const tenantName = useSession().tenant ?? (tenant() || 'default');
-  const found = findings(cluster, alarms);
-  const isLoading = cluster.isLoading || alarms.isLoading;
+  const destinations = useDestinationHealth(OFTEN_MS);
+  const found = findings(cluster, alarms, destinations);
+  const isLoading = cluster.isLoading || alarms.isLoading || destinations.isLoading;
   const tone = found[0]?.isCritical ? 'bad' : found.length > 0 ? 'warn' : isLoading ? 'loading' : 'good';
   const summary = found.map(({ text }) => text).join(', ');
   const quiet = isLoading ? 'Loading …' : cluster.body ? 'No cluster problems and no open alarms.' : 'No open alarms.';
@@ -83,6 +88,20 @@ function Status({ cluster, alarms }: { cluster: Told<Cluster>; alarms: Told<Open
         {cluster.body && !cluster.problem && `${plural(nodes.length, 'node')}, ${led} of ${shards.length} shards served. `}
         Tenant: {tenantName}.
       </p>
+      {destinations.failing.length > 0 && (
+        <ul className="worries" aria-label="Failing destinations">
+          {destinations.failing.map(({ name, error }) => (
+            <li key={name}>
+              <Badge tone="bad">Critical</Badge>
+              <div>
+                <strong>Delivery to {name} fails</strong>
+                <br />
+                {error}
+              </div>
+            </li>
+          ))}
+        </ul>
+      )}
       {worries.length > 0 && (
         <ul className="worries">
           {worries.map((worry) => (
