@@ -58,6 +58,19 @@ fn hot() -> Value {
 }
 
 #[test]
+fn a_reading_from_before_the_open_alarm_is_counted_as_late() {
+    let mut story = Story::of("hot", json!({ "raise": "body.t > 80" }));
+    story.tell("", json!({ "t": 95 }), None);
+    story.apply_edit(json!({ "raise": "body.t > 80", "time": "device" }));
+    let before_the_alarm = story.now.minus_millis(60 * MIN);
+    story.tell("", json!({ "t": 20 }), Some(before_the_alarm));
+    assert!(story.alarm().is_some());
+    assert_eq!(story.skip_counts(), [("late", 1)]);
+    story.tell("", json!({ "t": 20 }), Some(story.now));
+    assert!(story.alarm().is_none());
+}
+
+#[test]
 fn an_open_shadow_alarm_is_raised_when_its_rule_goes_live() {
     let mut story = Story::of("hot", with(&hot(), "mode", json!("shadow")));
     story.heat(95.0);

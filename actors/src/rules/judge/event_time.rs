@@ -218,6 +218,10 @@ impl Judge<'_> {
                     ..verdict
                 },
             );
+        } else if verdict.clear && !is_window && rule.per.is_none() {
+            // The alarm began by another clock, before an edit of `time` or an upgrade.
+            let head = self.head(rule);
+            self.count_late(rule, head);
         }
     }
 
