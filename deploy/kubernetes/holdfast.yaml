@@ -65,7 +65,7 @@ data:
     zone = "zone-3"
 
     [security]
-    # Every device proves who it is; make its keys with `holdfast device keys ID --make`.
+    # Every device proves who it is; make its keys with `holdfast device keys ID --generate`.
     mode = "production"
     operator_token_file = "/run/secrets/holdfast/operator-token"
     # Wraps devices' keys on the disks. Keep a copy elsewhere: without it no device with a key connects.
@@ -225,7 +225,7 @@ spec:
               export HOLDFAST_NODE_ID=$((${POD_NAME##*-} + 1))
               # Without a label for it (see above) each pod is a zone of its own.
               export HOLDFAST_NODE_ZONE=${POD_ZONE:-zone-$HOLDFAST_NODE_ID}
-              export HOLDFAST_CLUSTER_ANNOUNCE=$POD_NAME.holdfast-peers
+              export HOLDFAST_CLUSTER_ADVERTISED_HOST=$POD_NAME.holdfast-peers
               export HOLDFAST_TLS_PEER_CERT_FILE=/run/secrets/holdfast-peers/node-$HOLDFAST_NODE_ID.pem
               export HOLDFAST_TLS_PEER_KEY_FILE=/run/secrets/holdfast-peers/node-$HOLDFAST_NODE_ID.key
               exec holdfast node --config /etc/holdfast/node.toml

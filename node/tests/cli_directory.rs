@@ -153,6 +153,7 @@ fn a_stopped_cluster_is_reported_as_such() {
     let status: Value = serde_json::from_str(&ended.stdout).expect("JSON");
     assert_eq!(status["healthy"], false);
     assert_eq!(status["nodes"][0]["state"], "stopped");
+    assert_eq!(status["health_issues"], status["worries"]);
     let worries = status["worries"].to_string();
     assert!(worries.contains("holdfast cluster start 1 --dir"), "{worries}");
     holdfast_with(&["cluster", "stop", "1", "--dir", text(&path)]).with(0, &[]);

@@ -39,8 +39,8 @@ fn hold(list: &str, found: &Names) {
     let lost: Vec<&str> = stored.difference(found).map(String::as_str).collect();
     assert!(
         lost.is_empty(),
-        "gone, and programs outside may rely on it:\n  {}\nKeep the former name working beside the new one, also in help \
-         and documents; see tests/names/{list}.txt",
+        "gone, and programs outside may rely on it:\n  {}\nKeep the former name working as an alias, and list it in \
+         docs/reference/aliases.md; see tests/names/{list}.txt",
         lost.join("\n  ")
     );
 }
@@ -81,7 +81,8 @@ fn commands(path: &[&str], names: &mut Names) {
     let mut arguments = 0;
     for (section, name, said) in &entries {
         let name = match *section {
-            "Commands:" if *name != "help" => {
+            // The top-level help lists its commands under one heading for each topic.
+            heading if is_command_list(path, heading) && *name != "help" => {
                 commands(&[path, &[*name]].concat(), names);
                 continue;
             }
@@ -105,10 +106,55 @@ fn commands(path: &[&str], names: &mut Names) {
     }
 }
 
+fn is_command_list(path: &[&str], heading: &str) -> bool {
+    match path {
+        [] => heading.ends_with(':') && heading != "Options:" && !heading.starts_with("Example"),
+        _ => heading == "Commands:",
+    }
+}
+
+/// Adds the stored names that the help no longer shows and that the program still accepts as hidden aliases.
+fn hidden_aliases(names: &mut Names) {
+    for name in stored("commands") {
+        if names.contains(&name) || !name.starts_with("holdfast ") {
+            continue;
+        }
+        let words: Vec<&str> = name.split(' ').skip(1).collect();
+        let is_in_path = |word: &&&str| !word.starts_with('-') && **word != "argument";
+        let (path, rest) = words.split_at(words.iter().take_while(is_in_path).count());
+        // With `--help` at the end the program only parses the line.
+        let run = |args: &[&str]| told(&holdfast(&[path, args, &["--help"]].concat()));
+        let accepted = match *rest {
+            [] => {
+                if run(&[]).0 == 0 {
+                    commands(path, names);
+                }
+                continue;
+            }
+            ["argument", position, value] => {
+                let mut args = vec!["x"; position.parse::<usize>().unwrap() - 1];
+                args.push(value);
+                run(&args).0 == 0
+            }
+            [option, "VALUE", value] => run(&[option, value]).0 == 0,
+            [option, "VALUE"] => {
+                let (code, text) = run(&[option, "1"]);
+                code == 0 || text.contains("invalid value '1'")
+            }
+            [option] => run(&[option]).0 == 0,
+            _ => false,
+        };
+        if accepted {
+            names.insert(name.clone());
+        }
+    }
+}
+
 #[test]
 fn commands_and_exit_codes_stay() {
     let mut names = Names::new();
     commands(&[], &mut names);
+    hidden_aliases(&mut names);
     hold("commands", &names);
     let help = output(&["--help"]).replace('\n', " ");
     let codes = help.split_once("Exit codes: ").expect("they are told").1.split(',');

@@ -38,7 +38,8 @@ pub enum ArtifactCommand {
     #[command(
         after_help = "Examples:\n  holdfast artifact add pump-2.4.1.bin --dir /tmp/hf\n  holdfast artifact add build/image.bin --name 'pump 2.4.1'"
     )]
-    Add {
+    #[command(alias = "add")]
+    Create {
         /// The image, at most 2 GiB
         #[arg(value_name = "FILE", value_parser = typed::path())]
         file: PathBuf,
@@ -65,7 +66,8 @@ pub enum ArtifactCommand {
     },
     /// Remove an image from every node; no device gets it any more
     #[command(after_help = "Example:\n  holdfast artifact remove pump-2.4.1.bin --dir /tmp/hf")]
-    Remove(One),
+    #[command(alias = "remove")]
+    Delete(One),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -89,7 +91,7 @@ fn life(text: &str) -> Result<Duration, String> {
 /// What went wrong, with its exit code.
 pub async fn run(command: ArtifactCommand, output: Output) -> Result<(), Failure> {
     match command {
-        ArtifactCommand::Add { file, name, target } => add(&file, name, &target, output).await,
+        ArtifactCommand::Create { file, name, target } => add(&file, name, &target, output).await,
         ArtifactCommand::List(target) => {
             let body = call(&target, Method::GET, PATH, vec![], None).await?.body;
             match output {
@@ -117,7 +119,7 @@ pub async fn run(command: ArtifactCommand, output: Output) -> Result<(), Failure
             }
             Ok(())
         }
-        ArtifactCommand::Remove(one) => {
+        ArtifactCommand::Delete(one) => {
             let artifact = find(&one).await?;
             call(&one.target, Method::DELETE, &path(&artifact), vec![], None).await?;
             let (id, name) = (&artifact["artifact"], &artifact["name"]);

@@ -63,7 +63,8 @@ pub enum Section {
     /// Time from an operator's request to the device that gets the message
     Messages,
     /// Time to find one in a thousand of many devices by a tag, and what that does to those that publish
-    Questions,
+    #[value(alias = "questions")]
+    Queries,
     /// What it costs that a back end reads everything, and how fast one catches up
     Consumers,
     /// What it costs that rules look at every message
@@ -72,7 +73,8 @@ pub enum Section {
     /// beside Mosquitto; QoS 1 throughput over TLS and plain
     Tls,
     /// CPU and memory of an idle node, and what a message costs that comes alone
-    Quiet,
+    #[value(alias = "quiet")]
+    Idle,
 }
 
 /// Measure speed, memory, failover and restart on this machine
@@ -91,7 +93,7 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=20))]
     pub repetitions: u32,
     /// How long each ingest measurement lasts
-    #[arg(long, default_value = "6s", value_parser = super::demo::duration)]
+    #[arg(long = "duration", alias = "time", value_name = "DURATION", default_value = "6s", value_parser = super::demo::duration)]
     pub time: Duration,
     /// How long the load runs before each ingest measurement
     #[arg(long, default_value = "2s", value_parser = super::demo::duration)]
@@ -127,7 +129,7 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1_000..=45_000))]
     pub scale_connected: u32,
     /// Devices to ask about for `questions`
-    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1_000..=10_000_000))]
+    #[arg(long = "query-devices", alias = "question-devices", value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1_000..=10_000_000))]
     pub question_devices: u32,
     /// Messages a second of `scale`, over all connected devices
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
@@ -242,7 +244,7 @@ fn sections(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> Res
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         messages::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Questions) {
+    if args.wants(Section::Queries) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         questions::measure(args, &cluster, report, interrupt)?;
     }
@@ -258,7 +260,7 @@ fn sections(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> Res
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         tls::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Quiet) {
+    if args.wants(Section::Idle) {
         quiet::measure(args, report, interrupt)?;
     }
     Ok(())

@@ -80,7 +80,7 @@ fn document(file: &std::path::Path, checked: &Result<NodeConfig, ConfigError>, s
         "file": file, "accepted": checked.is_ok(), "problems": problems, "more_problems": more, "warnings": warnings,
     });
     if let (true, Ok(config)) = (show_effective, checked) {
-        document["effective"] = config.settings.iter().map(Setting::json).collect();
+        document["effective"] = config::settings::to_json(&config.settings).into();
     }
     document
 }

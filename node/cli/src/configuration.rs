@@ -47,7 +47,8 @@ pub enum ConfigurationCommand {
     Show(OneConfiguration),
     /// Remove a standing configuration; its devices fall back to the next one
     #[command(after_help = "Example:\n  holdfast configuration remove north-fast")]
-    Remove(OneConfiguration),
+    #[command(alias = "remove")]
+    Delete(OneConfiguration),
     /// Show which configuration gives a device which setting
     #[command(after_help = "Example:\n  holdfast configuration explain pump-1")]
     Explain(One),
@@ -83,7 +84,7 @@ pub async fn run(command: ConfigurationCommand, output: Output) -> Result<(), Fa
             let answer = call(&one.target, Method::GET, &path(&one.id), vec![], None).await?;
             show_device(output, &answer.body);
         }
-        ConfigurationCommand::Remove(one) => {
+        ConfigurationCommand::Delete(one) => {
             let answer = call(&one.target, Method::DELETE, &path(&one.id), vec![], None).await?;
             show_change(output, &answer.body, &format!("configuration {} is removed", one.id));
         }

@@ -76,7 +76,8 @@ pub enum DeviceCommand {
     },
     /// Show one device
     #[command(after_help = "Example:\n  holdfast device get lamp-1 --output json")]
-    Get(One),
+    #[command(alias = "get")]
+    Show(One),
     /// List devices in the order of their ids
     #[command(
         after_help = "Example:\n  holdfast device list --where \"connected and tags.site = 'north'\" --limit 20\n  holdfast device list --where \"not connected\" --select id,tags.site,reported.fw\n  holdfast device list --count --by tags.site"
@@ -191,7 +192,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), Failure> 
             let answer = call(&one.target, Method::PUT, &device_path(&one.id, ""), headers, body).await?;
             show_device(output, &answer.body);
         }
-        DeviceCommand::Get(one) => {
+        DeviceCommand::Show(one) => {
             let answer = call(&one.target, Method::GET, &device_path(&one.id, ""), vec![], None).await?;
             show_device(output, &answer.body);
         }

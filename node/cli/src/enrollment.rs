@@ -51,7 +51,7 @@ pub enum EnrollmentCommand {
         group: OneGroup,
         /// Instead of keys: a certificate (PEM; root or intermediate) that vouches for devices whose
         /// certificates it issued; twice while one takes the other's place
-        #[arg(long, value_name = "FILE")]
+        #[arg(long = "ca-cert", alias = "authority", value_name = "FILE")]
         authority: Vec<PathBuf>,
         /// Desired properties a device begins with
         #[arg(long, value_name = "JSON", value_parser = json_object)]
@@ -82,7 +82,8 @@ pub enum EnrollmentCommand {
     },
     /// Show a group, keys included
     #[command(after_help = "Example:\n  holdfast enrollment get meters --output json")]
-    Get(OneGroup),
+    #[command(alias = "get")]
+    Show(OneGroup),
     /// List the groups
     #[command(after_help = "Example:\n  holdfast enrollment list")]
     List(Target),
@@ -113,7 +114,7 @@ pub async fn run(command: EnrollmentCommand, output: Output) -> Result<(), Failu
             let answer = call(&group.target, Method::PUT, &path(&group.id), headers, body).await?;
             show_device(output, &answer.body);
         }
-        EnrollmentCommand::Get(group) => {
+        EnrollmentCommand::Show(group) => {
             let answer = call(&group.target, Method::GET, &path(&group.id), vec![], None).await?;
             show_device(output, &answer.body);
         }

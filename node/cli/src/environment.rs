@@ -14,10 +14,11 @@ pub const DATA_DIR: &str = "HOLDFAST_NODE_DATA_DIR";
 const PREFIX: &str = "HOLDFAST_";
 
 /// Variables that identify one node.
-const NODE_IDENTITY: [&str; 6] = [
+const NODE_IDENTITY: [&str; 7] = [
     DATA_DIR,
     "HOLDFAST_NODE_ID",
     "HOLDFAST_CLUSTER_ID",
+    "HOLDFAST_CLUSTER_ADVERTISED_HOST",
     "HOLDFAST_CLUSTER_ANNOUNCE",
     "HOLDFAST_TLS_PEER_CERT_FILE",
     "HOLDFAST_TLS_PEER_KEY_FILE",

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // people live in real time
 
 mod alarm;
+mod aliases;
 pub mod api;
 mod artifact;
 mod audit;
@@ -26,6 +27,7 @@ pub mod environment;
 pub mod failure;
 mod feed;
 mod group;
+mod help_topics;
 mod job;
 mod local;
 mod log;
@@ -95,6 +97,11 @@ enum Command {
     Dev(DevArgs),
     /// Run one node of a cluster
     Node(NodeArgs),
+    /// Show the health of the cluster; the same as `cluster status`
+    #[command(
+        after_help = "Examples:\n  holdfast status --dir /tmp/hf\n  holdfast status --url http://127.0.0.1:8080 --token \"$TOKEN\" --output json"
+    )]
+    Status(cluster::StatusArgs),
     /// Run and operate a cluster
     #[command(
         subcommand,
@@ -263,7 +270,7 @@ fn command() -> clap::Command {
         Some(commit) => Cli::command().version(&**LINES.get_or_init(|| format!("{VERSION}\ncommit {commit}"))),
         None => Cli::command(),
     };
-    manual::complete(command)
+    help_topics::apply(aliases::add_verb_aliases(manual::complete(command)))
 }
 
 /// Returns the exit code of a command that judges by itself, else success.
@@ -281,6 +288,7 @@ fn dispatch(cli: Cli, program: Program) -> Result<u8, Failure> {
         Command::Chaos(command) => return chaos::run(command, output),
         Command::Dev(args) => (program.dev)(&args, output),
         Command::Node(args) => (program.node)(&args),
+        Command::Status(args) => wait(cluster::run(cluster::ClusterCommand::Status(args), output)),
         Command::Cluster(command) => wait(cluster::run(command, output)),
         Command::Console(args) => wait(console::run(args, output)),
         Command::Device(command) => wait(device::run(command, format)),

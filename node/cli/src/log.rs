@@ -26,7 +26,8 @@ pub enum LogCommand {
         after_help = "Example:\n  holdfast log lines --dir /tmp/hf --node 2",
         after_long_help = "Examples:\n  holdfast log lines --dir /tmp/hf --node 2\n  holdfast log lines --url http://127.0.0.1:8080 --token \"$TOKEN\" --bytes 65536\n\nExit codes: 0 done; 69 no node answers."
     )]
-    Lines(LinesArgs),
+    #[command(alias = "lines")]
+    Tail(LinesArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -62,7 +63,7 @@ fn time(text: &str) -> Result<String, String> {
 pub async fn run(command: LogCommand, output: Output) -> Result<(), Failure> {
     match command {
         LogCommand::Level(args) => level(args, output).await,
-        LogCommand::Lines(args) => lines(args, output).await,
+        LogCommand::Tail(args) => lines(args, output).await,
     }
 }
 

@@ -44,7 +44,7 @@ const PROSE: &[(&str, &str)] = &[
     ("tenant create", "Makes a tenant: an organisation whose devices, keys, enrollment groups and tokens no other tenant sees or touches, whatever it asks. Its devices find it by one of its host names (SNI of TLS, or the host in an Azure user name), by DEVICE@NAME as MQTT user name, or by its id scope when they register themselves. Give its people tokens with `holdfast token create --tenant NAME`. A tenant cannot be deleted; it can be disabled."),
     ("tenant list", "All tenants with their host names and id scopes, as the node that answers knows them, and what each uses at this moment on all nodes together, beside its quota where it has one. `default` is always there."),
     ("tenant show", "One tenant, as the node that answers knows it, with its quota and what it uses."),
-    ("tenant set", "Changes what is given and nothing else. --disable ends the sessions of its devices on every node, and refuses them and its tokens until --enable; what is stored stays. Host names that are given replace all former ones. Quotas hold for all nodes together and bite at once; what is there beyond them stays."),
+    ("tenant update", "Changes what is given and nothing else. --disable ends the sessions of its devices on every node, and refuses them and its tokens until --enable; what is stored stays. Host names that are given replace all former ones. Quotas hold for all nodes together and bite at once; what is there beyond them stays."),
     ("token create", "Makes an API token, shows it once, and keeps only its hash. It permits what its role does (owner, operator, developer, auditor: docs/reference/access.md), or less with --scope, on every node (with --tenant: for that tenant and nothing else), until it expires or is revoked. Give each person and each program one of its own."),
     ("token list", "All tokens with role, scopes, who made them and until when they are valid, as the node that answers knows them. The tokens themselves cannot be shown again."),
     ("token revoke", "Every node refuses the token as soon as it has applied this, usually within 100 ms; live events that were opened with it end. There is no way back: make a new one."),
@@ -53,13 +53,13 @@ const PROSE: &[(&str, &str)] = &[
     ("policy show", "Prints the connection string with the primary key again; --output json has both. Needs tokens:write and every permission of the policy, and the audit log tells who asked."),
     ("policy rotate", "Makes a new key in the place of one of the two, and prints its connection string. Give programs the other one first: what is signed with the old key is refused as soon as a node has applied this, usually within 100 ms, and devices that connected by it are disconnected."),
     ("policy delete", "Every node refuses what the policy signed as soon as it has applied this, and disconnects devices that connected by it. There is no way back: make a new one."),
-    ("artifact add", "Sends an image of firmware to a node, whose peers fetch it, and returns when the greater half of the nodes has it on their disks. Prints its digest, by which jobs name it. An image that is there already is not sent again. Images are in no backup."),
+    ("artifact create", "Sends an image of firmware to a node, whose peers fetch it, and returns when the greater half of the nodes has it on their disks. Prints its digest, by which jobs name it. An image that is there already is not sent again. Images are in no backup."),
     ("artifact list", "The tenant's images with their digests, and how many nodes have each."),
     ("artifact show", "One image, by its digest, the beginning of that, or its name."),
     ("artifact link", "Prints an address from which anybody can fetch the image until it ends, with curl or in parts. It begins as artifacts.url says, or with the address by which the node was asked. Jobs make links of their own."),
-    ("artifact remove", "No device gets the image from now on, by whichever link. Each node frees the room an hour later."),
+    ("artifact delete", "No device gets the image from now on, by whichever link. Each node frees the room an hour later."),
     ("device create", "Registers a device. Devices connect with their id as MQTT client id; where devices.auto_register is on, the first connection registers them as well. Refuses an id that is registered already."),
-    ("device get", "Shows registration, shard, connection and telemetry of one device, as of now: the answer is linearizable."),
+    ("device show", "Shows registration, shard, connection and telemetry of one device, as of now: the answer is linearizable."),
     ("device list", "Lists devices over all shards in the order of their ids. --where takes any expression; --filter is its short form, with terms joined by `and`: status=enabled|disabled, connected=true|false, id=prefix*, gateway=id, enrollment=id. --select shows other fields than usual, those of the twin included. --count tells how many there are instead, --by for each value of a tag or of another field."),
     ("device update", "Changes the registration of a device. With --etag only if nobody changed it meanwhile."),
     ("device delete", "Removes registration, twin and stored telemetry of a device, and disconnects it. There is no way back."),
@@ -149,6 +149,7 @@ fn below(command: Command, path: &str) -> Command {
             below(sub, path.trim_start())
         });
     }
+    let path = if path == "status" { "cluster status" } else { path };
     let mut command = command;
     if command.get_long_about().is_none() {
         if let (Some((_, prose)), Some(about)) = (PROSE.iter().find(|(name, _)| *name == path), command.get_about()) {
@@ -244,7 +245,7 @@ mod tests {
     fn the_longest_beginning_that_fits_counts() {
         assert_eq!(ends("cluster status"), ENDS[9].1);
         assert_eq!(ends("cluster up"), ENDS[0].1);
-        assert_eq!(ends("device get"), ENDS[5].1);
+        assert_eq!(ends("device show"), ENDS[5].1);
         assert_eq!(ends("devices"), ENDS[0].1);
     }
 }

@@ -43,9 +43,11 @@ pub enum Action {
     /// What waits or is on its way
     List,
     /// One message
-    Get,
+    #[value(alias = "get")]
+    Show,
     /// Dead letters, with their reasons
-    Dead,
+    #[value(alias = "dead")]
+    DeadLetters,
     /// What became of messages
     Feedback,
     /// Queue dead letters again
@@ -152,9 +154,9 @@ fn show_stored(output: Output, answer: &Value) {
 pub async fn queue(queue: Queue, output: Output) -> Result<(), Failure> {
     match queue.action {
         Action::List => page(&queue, "", output).await,
-        Action::Dead => page(&queue, "/dead", output).await,
+        Action::DeadLetters => page(&queue, "/dead", output).await,
         Action::Feedback => page(&queue, "/feedback", output).await,
-        Action::Get => {
+        Action::Show => {
             let id = one_message(&queue)?;
             let answer = call(&queue.target, Method::GET, &path(&queue, "", Some(id)), vec![], None).await?;
             super::device::show_device(output, &answer.body);
@@ -197,7 +199,7 @@ async fn page(queue: &Queue, list: &str, output: Output) -> Result<(), Failure> 
     let payload = Some(("/payload", "payload"));
     match queue.action {
         Action::Feedback => show_rows(&page, &["seq", "message_id", "outcome", "delivery_count", "at"], None),
-        Action::Dead => show_rows(
+        Action::DeadLetters => show_rows(
             &page,
             &["id", "reason", "delivery_count", "enqueued_at", "dead_at"],
             payload,

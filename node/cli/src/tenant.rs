@@ -36,7 +36,8 @@ pub enum TenantCommand {
     #[command(
         after_help = "Example:\n  holdfast tenant set acme --host acme.example.com --host acme.example.net\n  holdfast tenant set acme --max-devices 5000 --max-messages-per-sec 200\n  holdfast tenant set acme --disable"
     )]
-    Set {
+    #[command(alias = "set")]
+    Update {
         #[command(flatten)]
         one: OneTenant,
         #[command(flatten)]
@@ -158,7 +159,7 @@ pub async fn run(command: TenantCommand, output: Output) -> Result<(), Failure> 
         TenantCommand::Show(one) => {
             show_device(output, &ask(&one.target, Method::GET, &path(&one.name), None).await?);
         }
-        TenantCommand::Set { one, change } => {
+        TenantCommand::Update { one, change } => {
             let patch = change.patch();
             if patch.as_object().is_none_or(Map::is_empty) {
                 return Err(Failure::new(Exit::Usage, "no change was given")

@@ -2,6 +2,7 @@
 
 use actors::wire::duration;
 use clap::{Args, Subcommand, ValueEnum};
+use node_base::access::permission::Role;
 use reqwest::Method;
 use serde_json::{json, Value};
 
@@ -34,7 +35,8 @@ pub enum RoleArg {
     /// Devices and what is done with them
     Developer,
     /// Sees everything, changes nothing
-    Auditor,
+    #[value(alias = "auditor")]
+    Viewer,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -95,7 +97,7 @@ async fn create(args: &CreateArgs, output: Output) -> Result<(), Failure> {
     })?;
     let role = args.role.to_possible_value().expect("no role is hidden");
     let body = json!({
-        "name": args.name, "role": role.get_name(), "scopes": args.scopes, "ttl_secs": life.as_secs(),
+        "name": args.name, "role": Role::stored_name(role.get_name()), "scopes": args.scopes, "ttl_secs": life.as_secs(),
     });
     let request = Request {
         path: PATH,
@@ -110,7 +112,7 @@ async fn create(args: &CreateArgs, output: Output) -> Result<(), Failure> {
             output::line(&format!(
                 "token {} ({}) is valid until {}; it cannot be shown again",
                 text(&made["id"]),
-                text(&made["role"]),
+                role.get_name(),
                 text(&made["expires_at"])
             ));
         }
@@ -133,9 +135,11 @@ async fn list(args: &ListArgs, output: Output) -> Result<(), Failure> {
         } else {
             scopes.join(" ")
         };
-        let columns = ["id", "name", "tenant", "role"].map(|name| text(&item[name]));
+        let columns = ["id", "name", "tenant"].map(|name| text(&item[name]));
+        let role = text(&item["role"]);
+        let role = Role::parse(&role).map_or(role, |known| known.display_name().to_owned());
         let times = ["created_by", "expires_at", "state"].map(|name| text(&item[name]));
-        [&columns[..], &[scopes], &times[..]].concat()
+        [&columns[..], &[role, scopes], &times[..]].concat()
     };
     let head = [
         "token", "name", "tenant", "role", "scopes", "made by", "expires", "state",

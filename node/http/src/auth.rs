@@ -187,7 +187,7 @@ pub(super) fn has(principal: &Principal, permission: Permission) -> Result<(), P
 
 fn forbidden(principal: &Principal, permission: Permission) -> Problem {
     let roles = Role::ALL.into_iter().filter(|role| role.permissions().has(permission));
-    let roles: Vec<&str> = roles.map(Role::name).collect();
+    let roles: Vec<&str> = roles.map(Role::display_name).collect();
     let whose = match permission.is_of_tenants() {
         true => "",
         false => " (of the cluster's own tokens: no tenant's has it)",

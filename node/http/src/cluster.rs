@@ -38,6 +38,8 @@ pub struct ClusterView {
     /// Whether no worry is serious.
     pub healthy: bool,
     /// What a responsible person should know, the serious first.
+    pub health_issues: Vec<Worry>,
+    /// The former name of `health_issues`, with the same content.
     pub worries: Vec<Worry>,
 }
 
@@ -253,6 +255,7 @@ impl From<ClusterStatus> for ClusterView {
             rebalance,
             moves,
             healthy: !worries.iter().any(|worry| worry.serious),
+            health_issues: worries.clone(),
             worries,
             next_node: status.next_node,
             feature_level,
@@ -311,8 +314,9 @@ impl From<ShardStatus> for ShardView {
 pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
     let status = status(&context).await?;
     let mut view = ClusterView::from(status);
-    context.app.since.date(&mut view.worries, now());
-    view.worries.extend(super::restore::warnings(&context.app));
+    context.app.since.date(&mut view.health_issues, now());
+    view.health_issues.extend(super::restore::warnings(&context.app));
+    view.worries.clone_from(&view.health_issues);
     Ok(HttpResponse::Ok().json(view))
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use actix_web::{web, HttpResponse};
 use actors::wire::duration;
-use node_base::config::{settings, Change, ConfigError, Setting};
+use node_base::config::{settings, Change, ConfigError};
 use node_base::control::Control;
 use node_base::facts;
 use node_base::observe::level::{LogView, BORROW_MAX};
@@ -40,7 +40,8 @@ pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ConfigView {
     pub file: String,
-    /// `key`, `value` as TOML, `source`, `line`, `variable`, `reloadable`.
+    /// `key`, `value` as TOML, `source`, `line`, `variable`, `reloadable`. A renamed key is also listed under its
+    /// former name, with `alias_of`.
     #[schema(value_type = Vec<Object>)]
     pub settings: Vec<Value>,
 }
@@ -51,7 +52,7 @@ pub async fn config(context: Context) -> Result<HttpResponse, Problem> {
     let control = control(&context)?;
     Ok(HttpResponse::Ok().json(ConfigView {
         file: control.start().file.display().to_string(),
-        settings: control.settings().iter().map(Setting::json).collect(),
+        settings: settings::to_json(&control.settings()),
     }))
 }
 

@@ -36,6 +36,8 @@ pub struct RestoreView {
     /// Firmware images that no connected node has. Backups contain none.
     pub missing_artifacts: Vec<MissingArtifact>,
     /// What an operator has to do, as in `GET /api/v1/cluster`.
+    pub health_issues: Vec<Worry>,
+    /// The former name of `health_issues`, with the same content.
     pub worries: Vec<Worry>,
 }
 
@@ -57,13 +59,15 @@ pub struct ResumeView {
     responses((status = 200, description = "Whether the cluster was restored, is paused, and lacks firmware images", body = RestoreView)))]
 pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
     let state = context.app.backend.definitions().restore();
+    let health_issues = warnings(&context.app);
     Ok(HttpResponse::Ok().json(RestoreView {
         paused: state.is_paused(),
         restored_to: state.restored_to.map(stamp::text),
         started_at: state.started_at.map(stamp::text),
         resumed_at: state.resumed_at.map(stamp::text),
         missing_artifacts: missing_artifacts(&context.app),
-        worries: warnings(&context.app),
+        worries: health_issues.clone(),
+        health_issues,
     }))
 }
 

@@ -30,7 +30,8 @@ const LIFE_SECS: u64 = 90 * 24 * 3_600;
 pub struct NewApiToken {
     /// What people call it: 1 to 64 printable ASCII characters.
     name: String,
-    /// `owner`, `operator`, `developer` or `auditor`.
+    /// `owner`, `operator`, `developer` or `viewer`. `auditor` is the same as `viewer`, and is the name in responses.
+    #[serde(deserialize_with = "stored_role_name")]
     role: String,
     /// Permissions that it is narrowed to, such as `devices:read`. Default: all of its role.
     #[serde(default)]
@@ -150,6 +151,11 @@ fn name_of(tenant: TenantId, tenants: &Tenants) -> String {
         .map_or_else(|| tenant.0.to_string(), |tenant| tenant.name.clone())
 }
 
+fn stored_role_name<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    Ok(Role::stored_name(&name).to_owned())
+}
+
 fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), Problem> {
     let wrong = |field: &str, why: String| Err(Problem::new(Kind::InvalidBody, why).with("field", field));
     let name = &new.name;
@@ -158,7 +164,7 @@ fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), Problem> {
         return wrong("name", "a token's name is 1 to 64 printable ASCII characters".into());
     }
     let Some(role) = Role::parse(&new.role) else {
-        let roles = Role::ALL.map(Role::name).join(", ");
+        let roles = Role::ALL.map(Role::display_name).join(", ");
         return wrong("role", format!("there is no role {:?}; there are {roles}", new.role));
     };
     if new.scopes.len() > access::SCOPES_MAX {
@@ -174,7 +180,12 @@ fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), Problem> {
             }
             Some(permission) if role.permissions().has(permission) => {}
             // Taken silently, it would seem to permit what it does not.
-            Some(_) => return wrong("scopes", format!("the role {} does not have {scope}", role.name())),
+            Some(_) => {
+                return wrong(
+                    "scopes",
+                    format!("the role {} does not have {scope}", role.display_name()),
+                )
+            }
             None => {
                 let names = Permissions::of(Permission::ALL).names().join(", ");
                 return wrong("scopes", format!("there is no permission {scope:?}; there are {names}"));

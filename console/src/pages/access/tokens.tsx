@@ -9,7 +9,7 @@ import { useMay } from '../../session';
 import { Action, Ago, Badge, Copy, Field, FormDialog, Panel, Trouble, typed } from '../../ui/basics';
 import { Table } from '../../ui/table';
 
-const ROLES = ['auditor', 'developer', 'operator', 'owner'];
+const ROLES = ['viewer', 'developer', 'operator', 'owner'];
 
 export function Tokens() {
   const may = useMay();
@@ -41,7 +41,7 @@ export function Tokens() {
           empty="There is only the configured token."
           columns={[
             { title: 'Name', cell: ({ name }) => name },
-            { title: 'Role', cell: ({ role }) => role },
+            { title: 'Role', cell: ({ role }) => (role === 'auditor' ? 'viewer' : role) },
             { title: 'Tenant', cell: ({ tenant }) => tenant ?? 'all' },
             { title: 'State', cell: ({ state }) => <Badge tone={state === 'valid' ? 'good' : 'plain'}>{state}</Badge> },
             { title: 'Ends', cell: ({ expires_at }) => <Ago at={expires_at} /> },

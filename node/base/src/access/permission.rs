@@ -174,6 +174,22 @@ impl Role {
         }
     }
 
+    /// The name in help and messages. [`Self::name`] is the name that is stored and that the API returns.
+    pub fn display_name(self) -> &'static str {
+        match self {
+            Role::Auditor => "viewer",
+            other => other.name(),
+        }
+    }
+
+    /// The stored name of a role that a user gave by either name. Released versions only know the stored names.
+    pub fn stored_name(name: &str) -> &str {
+        match Self::ALL.into_iter().find(|role| role.display_name() == name) {
+            Some(role) => role.name(),
+            None => name,
+        }
+    }
+
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name() == name)
     }

@@ -57,11 +57,11 @@ impl Drill {
 }
 
 pub fn read(reader: &mut Reader<'_>, directory: &Path, data_dir: &Path) -> Backup {
-    let place = reader.optional_text(SECTION, "depot");
+    let place = reader.optional_text(SECTION, "url");
     let place = place.and_then(|text| match Place::parse(&text, directory) {
         Ok(place) => Some(place),
         Err(reason) => {
-            reader.refuse(SECTION, "depot", reason);
+            reader.refuse(SECTION, "url", reason);
             None
         }
     });
@@ -70,7 +70,7 @@ pub fn read(reader: &mut Reader<'_>, directory: &Path, data_dir: &Path) -> Backu
         store: store(reader, directory, matches!(depot, Some(Place::Bucket(_)))),
         depot,
         interval: reader.duration(SECTION, "interval", secs(10), secs(1)..=secs(600)),
-        keep: reader.duration(SECTION, "keep", secs(35 * DAY), secs(3600)..=secs(3650 * DAY)),
+        keep: reader.duration(SECTION, "retention", secs(35 * DAY), secs(3600)..=secs(3650 * DAY)),
         drill: drill(reader),
         rate_bytes: reader.integer(SECTION, "rate_bytes", Some(32 * MIB), 64 << 10..=1 << 40),
         spool_bytes: reader.integer(SECTION, "spool_bytes", Some(1024 * MIB), 16 * MIB..=1 << 40),
@@ -86,7 +86,7 @@ fn outside(reader: &mut Reader<'_>, place: Place, data_dir: &Path) -> Option<Pla
     let reason = format!(
         "{place} lies within node.data_dir and would be lost with it; name another disk or another machine's directory"
     );
-    reader.refuse(SECTION, "depot", reason);
+    reader.refuse(SECTION, "url", reason);
     None
 }
 

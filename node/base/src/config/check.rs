@@ -145,7 +145,7 @@ fn joins(reader: &mut Reader<'_>, config: &NodeConfig) {
         .filter(|(_, address)| unsaid && address.ip().is_unspecified())
     {
         let reason = format!(
-            "{address} cannot be announced to others; say with cluster.announce by which name or IP address they find \
+            "{address} cannot be announced to others; say with cluster.advertised_host by which name or IP address they find \
              this node"
         );
         reader.refuse("listen", name, reason);

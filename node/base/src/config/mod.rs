@@ -4,6 +4,7 @@
 //! are refused with file, line and key. `deploy/config/node.toml` documents every key; a test keeps
 //! that file and this code together. Opens no socket and creates no directory.
 
+pub mod aliases;
 mod artifacts;
 pub mod backup;
 mod bytes;

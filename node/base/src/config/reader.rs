@@ -14,6 +14,7 @@ use actors::wire::duration;
 use actors::wire::text::quoted;
 use toml_edit::{Document, Item, Key, TableLike, Value};
 
+use super::aliases::{self, KeyAlias};
 use super::bytes;
 use super::hints::{nearest, typography, whole_number, Lines};
 use super::variables;
@@ -444,10 +445,15 @@ impl<'a> Reader<'a> {
 
     /// Where a key was set; the file as a whole when it was not.
     pub fn place(&self, section: &str, name: &str) -> Place {
+        let name = self.name_in_use(section, name);
         let variable = variables::name(section, name);
         if self.environment.contains_key(&variable) {
             return Place::Variable(variable);
         }
+        self.place_in_file(section, name)
+    }
+
+    fn place_in_file(&self, section: &str, name: &str) -> Place {
         let Some(table) = self.section(section) else {
             return Place::Nowhere;
         };
@@ -485,6 +491,9 @@ impl<'a> Reader<'a> {
 
     /// Refuses what nobody asked for, in the file and among the variables.
     pub fn finish(mut self) -> Finished {
+        for alias in aliases::KEYS {
+            self.check_alias_conflict(alias);
+        }
         let unknown = self.unknown_in_file();
         self.unknown_in_environment();
         self.problems.sort_by_key(|problem| match &problem.place {
@@ -509,7 +518,7 @@ impl<'a> Reader<'a> {
     fn unknown_in_file(&mut self) -> usize {
         let sections = self.known.iter().map(|key| key.section).chain(self.named.clone());
         let sections: HashSet<&str> = sections.collect();
-        let known: HashSet<(&str, &str)> = self.known.iter().map(|key| (key.section, key.name)).collect();
+        let known: HashSet<(&str, &str)> = self.accepted_names().into_iter().collect();
         let mut found: Vec<(usize, &str, Option<&str>)> = Vec::new();
         for (section, item) in self.document.iter().filter(|(name, _)| !self.named.contains(name)) {
             let start = |table: &dyn TableLike, name: &str| {
@@ -554,7 +563,7 @@ impl<'a> Reader<'a> {
     }
 
     fn unknown_in_environment(&mut self) {
-        let known = variables::Known::new(self.known.iter().map(|key| (key.section, key.name)));
+        let known = variables::Known::new(self.accepted_names().into_iter());
         for (name, value) in &self.environment {
             let (list, reason) = match known.judge(name, value) {
                 variables::Judged::Fine => continue,
@@ -570,8 +579,54 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// The section and name of every key, and of every alias.
+    fn accepted_names(&self) -> Vec<(&'static str, &'static str)> {
+        let keys = self.known.iter().map(|key| (key.section, key.name));
+        let former = aliases::KEYS.iter().map(|alias| (alias.section, alias.former));
+        keys.chain(former).collect()
+    }
+
+    /// The name under which a key is set: its own or its alias. A variable overrides the file under either name.
+    fn name_in_use<'n>(&self, section: &str, name: &'n str) -> &'n str {
+        let Some(former) = aliases::former_name(section, name) else {
+            return name;
+        };
+        let in_environment = |name: &&str| self.environment.contains_key(&variables::name(section, name));
+        let in_file = |name: &&str| self.section(section).is_some_and(|table| table.contains_key(name));
+        let names = [name, former];
+        let found = names.into_iter().find(in_environment);
+        found.or_else(|| names.into_iter().find(in_file)).unwrap_or(name)
+    }
+
+    /// Rejects different values for a key and its alias, in the file or among the variables.
+    fn check_alias_conflict(&mut self, alias: &KeyAlias) {
+        let (section, names) = (alias.section, [alias.name, alias.former]);
+        let text = |value: &Value| value.as_str().map_or_else(|| bare(value), str::to_owned);
+        let differ = |values: [Option<String>; 2]| matches!(values, [Some(a), Some(b)] if a != b);
+        let mut conflicts = Vec::new();
+        let in_file = |name: &str| Some(text(self.section(section)?.get(name)?.as_value()?));
+        if differ(names.map(in_file)) {
+            let former = format!("{section}.{}", alias.former);
+            conflicts.push((self.place_in_file(section, alias.name), former));
+        }
+        let [variable, former] = names.map(|name| variables::name(section, name));
+        let in_environment = |name: &String| Some(text(&variables::text(self.environment.get(name)?.trim())));
+        if differ([&variable, &former].map(in_environment)) {
+            conflicts.push((Place::Variable(variable), former));
+        }
+        for (place, former) in conflicts {
+            self.problems.push(Problem {
+                file: self.file.to_owned(),
+                place,
+                key: format!("{section}.{}", alias.name),
+                reason: format!("its former name {former} is also set, to a different value; remove one of them"),
+            });
+        }
+    }
+
     fn find(&mut self, section: &str, name: &str, as_text: bool) -> Option<(Value, Place)> {
-        let variable = variables::name(section, name);
+        let name_in_use = self.name_in_use(section, name);
+        let variable = variables::name(section, name_in_use);
         if let Some(text) = self.environment.get(&variable) {
             let value = match as_text {
                 // Every node has to have the same bytes, also those of an earlier version.
@@ -583,7 +638,7 @@ impl<'a> Reader<'a> {
             self.note(section, name, bare(&value), place.clone());
             return Some((value, place));
         }
-        let value = self.section(section)?.get(name)?.as_value().cloned();
+        let value = self.section(section)?.get(name_in_use)?.as_value().cloned();
         let place = self.place(section, name);
         if value.is_none() {
             self.wrong(section, name, place.clone(), "must be a value, not a table".to_owned());
@@ -643,6 +698,7 @@ impl<'a> Reader<'a> {
     }
 
     fn wrong(&mut self, section: &str, name: &str, place: Place, reason: String) {
+        let name = self.name_in_use(section, name);
         self.problems.push(Problem {
             file: self.file.to_owned(),
             place,

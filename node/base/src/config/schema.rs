@@ -112,7 +112,7 @@ fn cluster(reader: &mut Reader<'_>, directory: &Path, me: Option<NodeId>) -> Clu
         join_roots: seeds::roots(reader, directory),
         join,
         begin_file: reader
-            .optional_text("cluster", "begin_file")
+            .optional_text("cluster", "bootstrap_file")
             .map(|file| resolve(directory, &file)),
         id,
         secret,
@@ -141,13 +141,13 @@ fn others(reader: &mut Reader<'_>, me: Option<NodeId>) -> (Vec<Member>, Vec<Seed
 
 /// The host by which others find this node, where what it listens on does not say.
 fn announce(reader: &mut Reader<'_>) -> Option<String> {
-    let host = reader.optional_text("cluster", "announce")?;
+    let host = reader.optional_text("cluster", "advertised_host")?;
     if host.parse::<IpAddr>().is_err() && !is_host(&host) {
         let reason = format!(
             "{} is no host; write a name or an IP address, without a port",
             quoted(&host)
         );
-        reader.refuse("cluster", "announce", reason);
+        reader.refuse("cluster", "advertised_host", reason);
         return None;
     }
     Some(host)
@@ -184,7 +184,7 @@ fn limits(reader: &mut Reader<'_>) -> Limits {
     let inflight_bytes_max = count("inflight_bytes_max", 256 * MIB as usize, MIB, 1 << 36);
     let buffer_bytes_max = count("buffer_bytes_max", 256 * MIB as usize, MIB, 1 << 36);
     let http_body_bytes_max = count("http_body_bytes_max", 256 * KIB as usize, 1024, 2 * MIB);
-    let http_answer_bytes_max = count("http_answer_bytes_max", 128 * MIB as usize, 16 * MIB, 1 << 36);
+    let http_answer_bytes_max = count("http_response_bytes_max", 128 * MIB as usize, 16 * MIB, 1 << 36);
     let http_connections_max = count("http_connections_max", 1024, 8, 65_536);
     let event_subscribers_max = count("event_subscribers_max", 128, 1, 10_000);
     let shard_queue_max = count("shard_queue_max", 10_000, 1, 1_000_000);

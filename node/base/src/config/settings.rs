@@ -8,7 +8,7 @@ use actors::device::RootId;
 use serde_json::{json, Value};
 
 use super::reader::{KnownKey, Place, Problem};
-use super::{destinations, NodeConfig};
+use super::{aliases, destinations, NodeConfig};
 use crate::destinations::Destination;
 use crate::tls::Facts;
 use cluster::config::Secret;
@@ -125,6 +125,22 @@ impl Setting {
             "line": line, "variable": variable, "reloadable": is_reloadable(&self.key),
         })
     }
+}
+
+/// All settings as JSON. A renamed key is listed under its former name too, for programs that look it up by that name.
+pub fn to_json(settings: &[Setting]) -> Vec<Value> {
+    let mut rows = Vec::new();
+    for setting in settings {
+        rows.push(setting.json());
+        let (section, name) = setting.key.split_once('.').unwrap_or_default();
+        if let Some(former) = aliases::former_name(section, name) {
+            let mut row = setting.json();
+            row["key"] = json!(format!("{section}.{former}"));
+            row["alias_of"] = json!(setting.key);
+            rows.push(row);
+        }
+    }
+    rows
 }
 
 /// One problem as JSON; `line` and `variable` are null where they do not apply.

@@ -49,10 +49,10 @@ pub struct ListArgs {
     #[arg(long, value_name = "TIME", default_value = "1d")]
     since: String,
     /// Only this actor, such as config or token:0a1b2c3d4e5f
-    #[arg(long, value_name = "WHO")]
+    #[arg(long = "actor", alias = "who", value_name = "ACTOR")]
     who: Option<String>,
     /// Part of the operation, such as PATCH or /twin
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long = "operation", alias = "what", value_name = "TEXT")]
     what: Option<String>,
     /// Only about this device
     #[arg(long, value_name = "ID")]

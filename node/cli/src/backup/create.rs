@@ -26,7 +26,7 @@ const PATH: &str = "/api/v1/backups";
 #[derive(Args, Clone, Debug)]
 pub struct CreateArgs {
     /// Directory or s3://BUCKET/PREFIX to write to, once [default: the cluster's own depot]
-    #[arg(long, value_name = "DEPOT", visible_aliases = ["depot", "from"])]
+    #[arg(long, value_name = "LOCATION", aliases = ["depot", "from"])]
     to: Option<String>,
     #[command(flatten)]
     access: Access,

@@ -31,7 +31,7 @@ pub struct DrillArgs {
     #[command(flatten)]
     moment: Moment,
     /// Restore the newest moment, as without --to
-    #[arg(long, conflicts_with = "to")]
+    #[arg(long = "latest", alias = "newest", conflicts_with = "to")]
     newest: bool,
     /// File with the root key of the cluster [default: where its nodes have it]
     #[arg(long, value_name = "FILE", value_parser = typed::path())]

@@ -18,7 +18,7 @@ use crate::output::{self, Output, Progress};
 #[derive(Args, Clone, Debug)]
 pub struct ListArgs {
     /// Directory or s3://BUCKET/PREFIX [default: that of the configuration]
-    #[arg(long, value_name = "DEPOT", visible_aliases = ["depot", "to"])]
+    #[arg(long, value_name = "LOCATION", aliases = ["depot", "to"])]
     from: Option<String>,
     #[command(flatten)]
     access: Access,

@@ -26,7 +26,7 @@ const SAY_EVERY: Duration = Duration::from_secs(1);
 #[derive(Args, Clone, Debug)]
 pub struct Moment {
     /// Directory or s3://BUCKET/PREFIX with the backup [default: that of the configuration]
-    #[arg(long, value_name = "DEPOT", visible_alias = "depot")]
+    #[arg(long, value_name = "LOCATION", alias = "depot")]
     from: Option<String>,
     /// The moment to return to, such as 2026-12-23T11:55:00Z, "2026-12-23 12:55 +0100", 11:55Z or -10m [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = to, allow_hyphen_values = true)]

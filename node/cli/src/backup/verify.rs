@@ -30,7 +30,7 @@ const NOT_IN_IT: &[&str] = &[
 #[derive(Args, Clone, Debug)]
 pub struct VerifyArgs {
     /// Directory or s3://BUCKET/PREFIX [default: that of the configuration]
-    #[arg(long, value_name = "DEPOT", visible_aliases = ["depot", "to"])]
+    #[arg(long, value_name = "LOCATION", aliases = ["depot", "to"])]
     from: Option<String>,
     /// Only this backup, by its name in `backup list`
     #[arg(long, value_name = "NAME", value_parser = typed::word)]

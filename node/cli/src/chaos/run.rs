@@ -49,7 +49,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "P", conflicts_with_all = ["dir", "url"])]
     base_port: Option<u16>,
     /// An older version of the program, with which the drill's own cluster begins, for `operator.upgrade`
-    #[arg(long, value_name = "FILE", value_parser = typed::path(), conflicts_with_all = ["dir", "url"])]
+    #[arg(long = "old-binary", alias = "former", value_name = "FILE", value_parser = typed::path(), conflicts_with_all = ["dir", "url"])]
     former: Option<PathBuf>,
 }
 

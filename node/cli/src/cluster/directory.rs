@@ -535,6 +535,7 @@ fn workers(nodes: usize) -> usize {
     (cores / nodes.max(1)).clamp(1, 256)
 }
 
+/// Uses the former name of `cluster.bootstrap_file`, which released versions can read too.
 fn begin_toml(node: &NodeEntry) -> String {
     match node.dir.join(BEGIN).exists() {
         true => format!("begin_file = \"{BEGIN}\"\n"),

@@ -33,7 +33,8 @@ const SHARED: [(&str, &str); 6] = [
     ("security", "root_key_file"),
 ];
 /// What holds for the node alone whose configuration is taken.
-const ITS_OWN: [(&str, &str); 3] = [
+const ITS_OWN: [(&str, &str); 4] = [
+    ("cluster", "advertised_host"),
     ("cluster", "announce"),
     ("tls", "peer_cert_file"),
     ("tls", "peer_key_file"),

@@ -144,6 +144,10 @@ impl Template {
         let mut document = rejoin::joining(&text, seeds, true)?;
         document["node"]["id"] = value(i64::try_from(id).unwrap_or(i64::MAX));
         document["node"]["zone"] = value(format!("zone-{id}"));
+        // The former name of the key, so that the node can still be rolled back with the rest of the cluster.
+        if let Some(cluster) = document["cluster"].as_table_like_mut() {
+            cluster.remove("advertised_host");
+        }
         document["cluster"]["announce"] = value(host);
         document["tls"]["cert_file"] = value(format!("node-{id}.pem"));
         document["tls"]["key_file"] = value(format!("node-{id}.key"));

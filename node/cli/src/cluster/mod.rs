@@ -38,6 +38,7 @@ pub use directory::{
     PORTS_PER_NODE,
 };
 pub use process::{check_ports, log_tail, look, running, Running};
+pub use status_args::StatusArgs;
 #[cfg(test)]
 pub use view::{led_shards, View};
 pub use whose::{client, vouch};

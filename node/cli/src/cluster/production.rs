@@ -250,7 +250,7 @@ fn text(plan: &Plan<'_>, (id, host): (u64, &str), cluster: &str, ports: Ports) -
     };
     let outside: IpAddr = loopback.unwrap_or(any);
     let begin = match plan.for_restore {
-        true => "begin_file = \"begin\"      # absent, so the node refuses to start without data\n",
+        true => "bootstrap_file = \"begin\"      # absent, so the node refuses to start without data\n",
         false => "",
     };
     let at = |ip: IpAddr, port: u16| std::net::SocketAddr::new(ip, port);

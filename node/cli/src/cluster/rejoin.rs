@@ -19,7 +19,14 @@ use crate::output::{self, Output};
 use crate::systemd;
 
 /// What a node that joins is told by the cluster.
-const FOUNDERS_KEYS: [&str; 5] = ["members", "shards", "replication", "join_token", "begin_file"];
+const FOUNDERS_KEYS: [&str; 6] = [
+    "members",
+    "shards",
+    "replication",
+    "join_token",
+    "bootstrap_file",
+    "begin_file",
+];
 pub(super) const TOKEN_FILE: &str = "join-token";
 /// Directories that are set aside before somebody should look at the disk.
 const ASIDE_MAX: u32 = 1_000;

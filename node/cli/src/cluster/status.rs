@@ -159,9 +159,10 @@ fn print_json(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], bac
             "lag": lag.collect::<Vec<_>>(), "faults": faults.collect::<Vec<_>>(),
         })
     });
-    let listed = worries
+    let listed: Vec<_> = worries
         .iter()
-        .map(|w| json!({"serious": w.serious, "what": w.what, "advice": w.advice}));
+        .map(|w| json!({"serious": w.serious, "what": w.what, "advice": w.advice}))
+        .collect();
     let moving = survey.moving();
     let moves = moving.map(|view| view.moves.as_slice()).unwrap_or_default();
     output::json(&json!({
@@ -173,7 +174,8 @@ fn print_json(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], bac
         "moves": moves,
         "nodes": nodes.collect::<Vec<_>>(),
         "shards": shards.collect::<Vec<_>>(),
-        "worries": listed.collect::<Vec<_>>(),
+        "health_issues": listed,
+        "worries": listed,
         "backup": backup,
     }));
 }

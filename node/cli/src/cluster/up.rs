@@ -45,7 +45,7 @@ pub struct UpArgs {
     #[arg(long)]
     pub allow_drills: bool,
     /// Node i of a new cluster listens on 127.0.1.i, so that a firewall can tell the nodes apart
-    #[arg(long)]
+    #[arg(long = "separate-addresses", alias = "own-addresses")]
     pub own_addresses: bool,
     /// Number of zones over which the nodes of a new cluster are distributed [default: one for each node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]

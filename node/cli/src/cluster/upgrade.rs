@@ -30,7 +30,7 @@ pub struct UpgradeArgs {
     #[arg(long, value_name = "ID", conflicts_with = "finish")]
     node: Option<u64>,
     /// The program that the nodes shall run, also an older one [default: this one]
-    #[arg(long, value_name = "FILE", value_parser = typed::path(), conflicts_with = "finish")]
+    #[arg(long = "binary", alias = "program", value_name = "FILE", value_parser = typed::path(), conflicts_with = "finish")]
     program: Option<PathBuf>,
     /// Enable the new features of the version that all nodes run; a downgrade is impossible after that
     #[arg(long)]

@@ -37,7 +37,7 @@ pub struct Keys {
     #[command(flatten)]
     one: One,
     /// Replace all credentials of the device by two new keys
-    #[arg(long, group = "change")]
+    #[arg(long = "generate", alias = "make", group = "change")]
     make: bool,
     /// Replace one key; sessions that were opened with it end
     #[arg(long, value_enum, value_name = "WHICH", group = "change")]
@@ -46,7 +46,7 @@ pub struct Keys {
     #[arg(long, value_name = "HEX", group = "change", num_args = 1)]
     thumbprint: Vec<String>,
     /// Require a certificate for the device id, issued by a CA that the nodes trust
-    #[arg(long, group = "change")]
+    #[arg(long = "ca-signed", alias = "authority", group = "change")]
     authority: bool,
     /// No credentials (development mode only; in production the device is refused)
     #[arg(long, group = "change")]

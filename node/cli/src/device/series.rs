@@ -51,7 +51,7 @@ pub struct SeriesOf {
     #[arg(long, value_name = "SOURCE")]
     time: Option<String>,
     /// With --time: read only messages that were stored at most so long after --to [default: all]
-    #[arg(long, value_name = "DURATION", requires = "time")]
+    #[arg(long = "max-lateness", alias = "late", value_name = "DURATION", requires = "time")]
     late: Option<String>,
     #[command(flatten)]
     target: Target,

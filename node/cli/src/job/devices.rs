@@ -24,7 +24,7 @@ pub struct Devices {
     #[arg(long = "state", value_name = "STATES", value_enum, value_delimiter = ',')]
     states: Vec<State>,
     /// Only for this reason, such as offline
-    #[arg(long, value_name = "REASON")]
+    #[arg(long = "reason", alias = "why", value_name = "REASON")]
     why: Option<String>,
     /// At most so many [default: all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

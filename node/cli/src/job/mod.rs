@@ -71,6 +71,7 @@ impl One {
 #[derive(Subcommand, Clone, Debug)]
 pub enum JobCommand {
     /// Begin a job, from a file or from options
+    #[command(alias = "create")]
     Run(Box<run::Run>),
     /// List jobs, the newest first
     #[command(after_help = "Example:\n  holdfast job list --limit 10")]

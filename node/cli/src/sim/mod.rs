@@ -104,7 +104,7 @@ pub struct Changes {
     #[arg(long)]
     tls: bool,
     /// PEM file of the roots that may vouch for servers; --tls as well. Default: those of the cluster
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "ca-file", alias = "roots", value_name = "FILE")]
     roots: Option<PathBuf>,
     /// Tenant of the fleets that name none; instead of the scenario's
     #[arg(long, value_name = "NAME")]
@@ -123,10 +123,10 @@ pub struct Changes {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     threads: Option<u16>,
     /// How much faster scenario time passes than real time (1..100000); instead of the scenario's
-    #[arg(long, value_name = "FACTOR")]
+    #[arg(long = "time-compression", alias = "compression", value_name = "FACTOR")]
     compression: Option<f64>,
     /// Closed loop: devices wait for answers, which hides stalls; labelled in every output
-    #[arg(long)]
+    #[arg(long = "closed-loop", alias = "closed")]
     closed: bool,
     /// Serve the simulator's own /metrics here while it runs, ip:port
     #[arg(long, value_name = "ADDRESS")]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use node_base::config::{self, Setting};
+use node_base::config;
 use node_base::facts;
 use serde_json::{json, Value};
 
@@ -184,7 +184,7 @@ fn local(node: &NodeEntry, log_bytes: u64, archive: &mut Archive) -> Result<(), 
             archive.miss(&at("process/"), "the node does not run");
             // It cannot say itself with what it would run.
             let read = match config::load(&node.config) {
-                Ok(config) => json!({ "settings": config.settings.iter().map(Setting::json).collect::<Vec<_>>() }),
+                Ok(config) => json!({ "settings": config::settings::to_json(&config.settings) }),
                 Err(error) => json!({ "refused": error.to_string() }),
             };
             archive.json(&at("config-file.json"), &read)?;

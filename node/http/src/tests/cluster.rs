@@ -31,6 +31,8 @@ async fn the_cluster_shows_its_nodes_and_shards() {
         assert_eq!(status[part], body[part], "{part}");
     }
     assert_eq!((&body["rebalance"], &body["moves"]), (&json!(null), &json!([])));
+    assert!(body["health_issues"].is_array());
+    assert_eq!(body["health_issues"], body["worries"]);
 }
 
 #[actix_web::test]

@@ -134,6 +134,17 @@ async fn a_token_that_cannot_read_the_feed_cannot_route_it() {
 }
 
 #[actix_web::test]
+async fn the_viewer_role_is_stored_as_auditor() {
+    let edge = edge();
+    let (_, viewer) = edge.token("viewer", &[]).await;
+    assert_eq!(edge.get("/tokens").await.json()["items"][0]["role"], "auditor");
+    send(edge.with(&viewer, "GET", "/devices")).await.expect(200);
+    send(edge.with(&viewer, "DELETE", "/devices/d"))
+        .await
+        .problem(403, "forbidden");
+}
+
+#[actix_web::test]
 async fn scopes_narrow_and_nobody_hands_out_more_than_they_have() {
     let edge = edge();
     let (_, reader) = edge.token("owner", &["devices:read", "tokens:write"]).await;
