@@ -80,6 +80,37 @@ async function jobControls(page) {
   await page.locator('.badge.bad', { hasText: 'ended, 1 not done' }).waitFor();
 }
 
+async function jobList(page) {
+  const partial = await api('POST', 'jobs', { name: 'typo', devices: ['lab-1', 'lab-9'], do: { tags: { a: 1 } } });
+  await go(page, `jobs/${partial.id}`, 'typo');
+  await page.locator('.badge.warn', { hasText: 'ended, 1 not registered' }).waitFor();
+
+  // The list continues after its first page.
+  const { items } = await api('GET', 'jobs');
+  const listQuery = /\/api\/v1\/jobs\?/;
+  await page.route(listQuery, (route) => {
+    const isFirst = !new URL(route.request().url()).searchParams.get('cursor');
+    return route.fulfill({ json: isFirst ? { items: items.slice(0, 1), next: items[0].id } : { items: items.slice(-1), next: null } });
+  });
+  await go(page, 'jobs', 'Jobs');
+  await page.getByRole('button', { name: /more/i }).click();
+  await page.getByRole('link', { name: items.at(-1).name, exact: true }).waitFor();
+  await page.unroute(listQuery);
+}
+
+// The form names the scope of the token, and its default is the narrow one.
+async function tokenForm(page) {
+  await go(page, 'access', 'Access');
+  for (const [name, scope, tenant] of [['narrow', undefined, 'default'], ['wide', 'all tenants and the cluster', null]]) {
+    await click(page, 'New token');
+    await page.getByLabel(/^Name/).fill(name);
+    if (scope) await page.getByLabel('Valid for').selectOption({ label: scope });
+    await click(page, 'Create');
+    await page.getByText(`The token of ${name}`).waitFor();
+    assert.equal((await api('GET', 'tokens')).items.find((token) => token.name === name).tenant, tenant);
+  }
+}
+
 async function deviceList(page) {
   await go(page, 'devices', 'Devices');
   await page.getByLabel('Choose plant-1').check();
@@ -206,7 +237,7 @@ run({
     await register(['lab-1', 'lab-2'], { site: 'lab' });
     await register(['plant-1', 'plant-2', 'plant-3'], { site: 'plant' });
     const page = await signIn();
-    for (const check of [jobForm, jobControls, deviceList, longNumbers, ruleEditor]) await check(page);
+    for (const check of [jobForm, jobControls, jobList, tokenForm, deviceList, longNumbers, ruleEditor]) await check(page);
     assert.deepEqual(page.complaints, []);
   },
 

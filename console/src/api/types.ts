@@ -264,10 +264,12 @@ export interface Job {
   addressed: number;
   /** The counts leave out the devices of some shards. */
   partial: boolean;
+  /** Listed ids that are not registered. */
+  unknown: number;
   open: number;
   counts: Record<string, number>;
   reasons: Record<string, number>;
-  where: string | null;
+  where?: string | true;
   do: JsonObject;
   waves: { share: number; min: number; rate_per_min: number | null; opened_at: string | null }[];
 }

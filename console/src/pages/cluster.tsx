@@ -2,7 +2,7 @@
 
 import { ask } from '../api/ask';
 import { useAsk } from '../api/hooks';
-import type { Cluster as Known, Node, Shard } from '../api/types';
+import type { Cluster as Known, Node, NodeHistory, Shard } from '../api/types';
 import { consoles } from '../consoles';
 import { count, plural, span } from '../format';
 import { useMay } from '../session';
@@ -11,12 +11,15 @@ import { Action, Badge, Code, Empty, Panel, View } from '../ui/basics';
 import { Table } from '../ui/table';
 
 const OFTEN_MS = 2_000;
+const HISTORY_MS = 10_000;
 
 const TONES: Record<string, Tone> = { up: 'good', draining: 'warn', drained: 'warn', joining: 'busy', leaving: 'busy', rebuilding: 'busy' };
 
 export function Cluster() {
   const asked = { path: '/api/v1/cluster' };
   const { body, problem, again } = useAsk<Known>(asked, OFTEN_MS);
+  const history = useAsk<{ nodes: NodeHistory[] }>({ path: '/api/v1/cluster/history' }, HISTORY_MS);
+  const connections = (id: number) => history.body?.nodes.find((node) => node.id === id)?.connections.at(-1);
   const zones = Map.groupBy(body?.nodes ?? [], ({ zone }) => zone);
   return (
     <View title="Cluster" asked={asked} command="holdfast cluster status" problem={problem}>
@@ -32,7 +35,7 @@ export function Cluster() {
             {[...zones].map(([zone, nodes]) => (
               <Panel key={zone} title={zone || 'Without a zone'}>
                 {nodes.map((node) => (
-                  <NodeCard key={node.id} node={node} cluster={body} again={again} />
+                  <NodeCard key={node.id} node={node} cluster={body} connections={connections(node.id)} again={again} />
                 ))}
               </Panel>
             ))}
@@ -46,7 +49,16 @@ export function Cluster() {
   );
 }
 
-function NodeCard({ node, cluster, again }: { node: Node; cluster: Known; again: () => void }) {
+interface NodeCardProps {
+  node: Node;
+  cluster: Known;
+  /** At the node's last sample. */
+  connections: number | undefined;
+  again: () => void;
+}
+
+function NodeCard({ node, cluster, connections, again }: NodeCardProps) {
+  const devices = connections === undefined ? 'an unknown number of devices' : `about ${plural(connections, 'connected device')}`;
   const isAsked = node.id === cluster.answered_by;
   const origin = consoles(cluster).find(({ id }) => id === node.id)?.origin;
   const may = useMay();
@@ -78,7 +90,7 @@ function NodeCard({ node, cluster, again }: { node: Node; cluster: Known; again:
           node.state === 'up' && (
             <Action
               work={() => set('drain')}
-              sure={`Node ${node.id} hands the ${plural(node.leads, 'shard')} that it leads and all its devices to the other nodes. Undrain reverses this.`}
+              sure={`Node ${node.id} hands the ${plural(node.leads, 'shard')} that it leads and ${devices} to the other nodes. Undrain reverses this.`}
             >
               Drain<span className="unseen"> node {node.id}</span>
             </Action>

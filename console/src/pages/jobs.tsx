@@ -3,7 +3,7 @@
 import { ask, word } from '../api/ask';
 import { useAsk } from '../api/hooks';
 import { usePages } from '../api/pages';
-import type { Job, Page, Share } from '../api/types';
+import type { Job, Share } from '../api/types';
 import { count, plural } from '../format';
 import { to, useWord } from '../route';
 import { useMay } from '../session';
@@ -15,9 +15,10 @@ const STATES = ['done', 'working', 'sent', 'waiting', 'refused', 'failed', 'miss
 const AGAIN = new Set(['refused', 'failed', 'missed', 'cancelled']);
 const TONES: Record<string, Tone> = { running: 'busy', addressing: 'busy', paused: 'warn', held: 'warn', stopped: 'bad' };
 
-function stateBadge({ state, counts: { done = 0 }, addressed, partial }: Job) {
+function stateBadge({ state, counts: { done = 0 }, addressed, partial, unknown }: Job) {
   if (partial && state !== 'addressing') return <Badge tone={state === 'stopped' ? 'bad' : 'warn'}>{state}, partial counts</Badge>;
   if (state !== 'ended') return <Badge tone={TONES[state] ?? 'plain'}>{state}</Badge>;
+  if (done === addressed && unknown > 0) return <Badge tone="warn">ended, {count(unknown)} not registered</Badge>;
   if (addressed === 0) return <Badge>ended, no devices</Badge>;
   if (done === addressed) return <Badge tone="good">ended</Badge>;
   return <Badge tone={done === 0 ? 'bad' : 'warn'}>ended, {count(addressed - done)} not done</Badge>;
@@ -26,7 +27,7 @@ function stateBadge({ state, counts: { done = 0 }, addressed, partial }: Job) {
 export function Jobs() {
   const asked = { path: '/api/v1/jobs', query: { limit: 100, partial: true } };
   const may = useMay();
-  const { body, problem } = useAsk<Page<Job>>(asked, 3_000);
+  const jobs = usePages<Job>(asked, 3_000);
   return (
     <View
       title="Jobs"
@@ -39,14 +40,20 @@ export function Jobs() {
       }
       asked={asked}
       command="holdfast job list"
-      problem={problem}
+      problem={jobs.problem}
     >
-      {body && (
+      <p className="bar">
+        <button type="button" onClick={jobs.again}>
+          Refresh
+        </button>
+      </p>
+      {(jobs.rows.length > 0 || !jobs.isLoading) && (
         <Table
           label="Jobs"
-          rows={body.items}
+          rows={jobs.rows}
           id={({ id }) => id}
-          empty="No job has been run yet."
+          more={jobs.more}
+          empty={emptyText(jobs, 'No job has been run yet.')}
           columns={[
             { title: 'Job', cell: ({ id, name }) => <a href={to(['jobs', id])}>{name}</a> },
             { title: 'State', cell: stateBadge },
@@ -88,7 +95,8 @@ export function JobView({ id }: { id: string }) {
     location.hash = to(['jobs', body.id]);
   };
   const isOver = Boolean(job?.ended_at) || job?.state === 'stopped';
-  const canRetry = isOver && !job?.partial && states.length > 0;
+  // A configuration is rolled out again by putting it again.
+  const canRetry = isOver && !job?.partial && states.length > 0 && !job?.do.configuration;
   return (
     <View
       title={job?.name ?? id}
@@ -141,7 +149,8 @@ export function JobView({ id }: { id: string }) {
           <Shares id={id} state={state} />
           <Facts
             facts={[
-              ['Devices', job.where ?? plural(job.addressed, 'device')],
+              ['Devices', job.where === true ? 'all' : (job.where ?? plural(job.addressed, 'device'))],
+              ...(job.unknown > 0 ? [['Not registered', plural(job.unknown, 'id')] as [string, string]] : []),
               ['Operation', <code key="do">{JSON.stringify(job.do)}</code>],
               ['Started', <Ago key="at" at={job.created_at} />],
               ['By', job.by],

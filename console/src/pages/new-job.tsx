@@ -42,6 +42,7 @@ interface DryRun {
   unreachable_now: number;
   sample: string[];
   unknown: string[];
+  unknown_count: number;
 }
 
 function work(operation: Operation, text: string): Record<string, unknown> {
@@ -60,11 +61,11 @@ function work(operation: Operation, text: string): Record<string, unknown> {
 
 const ids = (shown: string[], total: number) => shown.slice(0, IDS_SHOWN).join(', ') + (total > IDS_SHOWN ? ' …' : '');
 
-const Targets = ({ dryRun: { addressed, unreachable_now, sample, unknown } }: { dryRun: DryRun }) => (
+const Targets = ({ dryRun: { addressed, unreachable_now, sample, unknown, unknown_count } }: { dryRun: DryRun }) => (
   <>
     <strong>{plural(addressed, 'device')}</strong>
     {addressed > 0 && `, ${count(unreachable_now)} of them offline: ${ids(sample, addressed)}`}
-    {unknown.length > 0 && `. Not registered: ${ids(unknown, unknown.length)}`}
+    {unknown_count > 0 && `. ${count(unknown_count)} not registered: ${ids(unknown, unknown_count)}`}
   </>
 );
 

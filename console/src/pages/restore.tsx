@@ -2,7 +2,8 @@
 
 import { ask } from '../api/ask';
 import { useAsk } from '../api/hooks';
-import { moment } from '../format';
+import type { Page, Tenant } from '../api/types';
+import { moment, plural } from '../format';
 import { useMay } from '../session';
 import { Action, Panel } from '../ui/basics';
 
@@ -11,6 +12,15 @@ interface RestoreState {
   restored_to: string | null;
   resumed_at: string | null;
   missing_artifacts: { tenant: string; artifact: string; name: string }[];
+}
+
+/** A failed count does not block the action. */
+async function resumeConfirmation(): Promise<string> {
+  const scope = await ask<Page<Tenant>>({ path: '/api/v1/tenants' }).then(
+    ({ body: { items } }) => `${plural(items.length, 'tenant')} with ${plural(items.reduce((sum, { use }) => sum + use.devices, 0), 'device')}`,
+    () => 'all tenants, with an unknown number of devices',
+  );
+  return `Jobs, routes, notifications and rule actions resume in ${scope}.`;
 }
 
 export function LastRestore() {
@@ -32,7 +42,7 @@ export function LastRestore() {
       )}
       {body.paused && may('backup:write') && (
         <Action
-          sure="Resume jobs and outbound actions in all tenants?"
+          sure={resumeConfirmation}
           work={() => ask({ method: 'POST', path: '/api/v1/backups/resume' }).then(again)}
         >
           Resume

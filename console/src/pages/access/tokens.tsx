@@ -5,7 +5,8 @@ import { useState } from 'react';
 import { ask } from '../../api/ask';
 import { useAsk } from '../../api/hooks';
 import type { ApiToken, Page } from '../../api/types';
-import { useMay } from '../../session';
+import { tenant } from '../../route';
+import { useMay, useSession } from '../../session';
 import { Action, Ago, Badge, Copy, Field, FormDialog, Panel, Trouble, typed } from '../../ui/basics';
 import { Table } from '../../ui/table';
 
@@ -13,6 +14,8 @@ const ROLES = ['viewer', 'developer', 'operator', 'owner'];
 
 export function Tokens() {
   const may = useMay();
+  // Without a tenant in the request, the server creates a token for the whole cluster.
+  const fixedTenant = useSession().tenant ?? tenant();
   const { body, problem, again } = useAsk<Page<ApiToken>>({ path: '/api/v1/tokens' }, 15_000);
   const [isMaking, setMaking] = useState(false);
   const [made, setMade] = useState<ApiToken>();
@@ -67,7 +70,9 @@ export function Tokens() {
           close={() => setMaking(false)}
           work={async (data) => {
             const body = { name: typed(data, 'name'), role: typed(data, 'role'), ttl_secs: Number(typed(data, 'days')) * 86_400 };
-            setMade((await ask<ApiToken>({ method: 'POST', path: '/api/v1/tokens', body })).body);
+            const scope = typed(data, 'scope');
+            const headers = scope ? { 'Holdfast-Tenant': scope } : undefined;
+            setMade((await ask<ApiToken>({ method: 'POST', path: '/api/v1/tokens', body, headers })).body);
             again();
           }}
         >
@@ -79,6 +84,12 @@ export function Tokens() {
               {ROLES.map((role) => (
                 <option key={role}>{role}</option>
               ))}
+            </select>
+          </Field>
+          <Field label="Valid for">
+            <select name="scope">
+              <option value={fixedTenant || 'default'}>the tenant {fixedTenant || 'default'} only</option>
+              {!fixedTenant && <option value="">all tenants and the cluster</option>}
             </select>
           </Field>
           <Field label="Good for so many days">
