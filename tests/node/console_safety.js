@@ -93,8 +93,11 @@ async function jobList(page) {
     return route.fulfill({ json: isFirst ? { items: items.slice(0, 1), next: items[0].id } : { items: items.slice(-1), next: null } });
   });
   await go(page, 'jobs', 'Jobs');
-  await page.getByRole('button', { name: /more/i }).click();
-  await page.getByRole('link', { name: items.at(-1).name, exact: true }).waitFor();
+  // A click is ignored while the list is being refreshed.
+  await eventually('the second page', async () => {
+    await button(page, 'More').evaluateAll((buttons) => buttons.forEach((more) => more.click()));
+    return page.getByRole('link', { name: items.at(-1).name, exact: true }).isVisible();
+  });
   await page.unroute(listQuery);
 }
 
@@ -167,6 +170,9 @@ async function ruleEditor(page) {
   assert.equal((await api('GET', 'rules/overheat')).raise, 'body.oil > 120');
 
   await page.getByLabel(/^Name/).fill('sim');
+  await text.fill(`raise = "body.room > 30"\nthen = [{ twin = { tags = { gain = ${NUMBERS[2]} } } }]`);
+  await click(page, 'Create rule');
+  await page.getByText('would be rounded').waitFor();
   await text.fill(`where = "tags.site = 'lab'"\nraise = "body.room > 30"\nthen = [{ twin = { tags = { iccid = ${ICCID} } } }]`);
   await click(page, 'Create rule');
   await dialog(page).getByText('up to 2 devices').waitFor();

@@ -7,7 +7,7 @@ import type { Asked } from '../api/ask';
 import { ask, part, Problem, word } from '../api/ask';
 import { countDevices } from '../api/counts';
 import { useAsk, useDo, useSettled } from '../api/hooks';
-import { isObject, parseDocument, refuseRounded } from '../api/json';
+import { isObject, parseDocument, parseOrText, refuseRounded } from '../api/json';
 import type { Page, Rule, Trial, Unevaluated } from '../api/types';
 import { moment, plural, short } from '../format';
 import { replace, to, useWord } from '../route';
@@ -92,6 +92,16 @@ function exactNumber(_: string, value: unknown): unknown {
   return Number.isSafeInteger(value) ? JSON.rawJSON(value.toFixed(1)) : value;
 }
 
+/** Strings and comments, which are skipped, and floats with a fraction, which are captured. */
+const TOML_TOKENS = /"""[^]*?"""|'''[^]*?'''|"(?:\\.|[^"\\])*"|'[^']*'|#.*|(?<![\w.:])(\d[\d_]*\.\d[\d_]*(?:e[+-]?\d+)?)/gi;
+
+/** The TOML parser rounds floats, so they are checked in the text. */
+function refuseRoundedFloats(text: string): void {
+  for (const [, float] of text.matchAll(TOML_TOKENS)) {
+    if (float) refuseRounded(parseOrText(float.replaceAll('_', '')));
+  }
+}
+
 /** TOML as in files, or JSON as in programs. */
 export function read(text: string): { rule?: Record<string, unknown>; mistake?: string } {
   try {
@@ -171,6 +181,7 @@ function Editor({ name, rule, etag, again }: EditorProps) {
   };
   const save = useDo(async () => {
     refuseRounded(given.rule);
+    refuseRoundedFloats(text);
     const warning = await impact(given.rule ?? {});
     if (warning) setConfirmation({ label, text: warning, work: write });
     else await write();
