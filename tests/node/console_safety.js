@@ -227,7 +227,7 @@ async function failingDestination(page, headline) {
 
   await go(page, 'alarms', 'Alarms');
   const row = page.getByRole('row').filter({ hasText: 'pager' });
-  await row.getByText('failing', { exact: true }).waitFor();
+  await row.getByText(/failing$/).waitFor();
   await confirm(page, 'Send test');
   await row.getByText(/^Failed: .*503/).waitFor();
   status = 200;
