@@ -27,7 +27,7 @@ FLAGS := --release --locked
 RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
 TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
-.PHONY: help setup setup-build setup-rocksdb build planted package names demo check test soak chaos fuzz bench verify fmt clippy python node console console-check pictures
+.PHONY: help setup setup-build setup-rocksdb build planted package names docs demo check test soak chaos fuzz bench verify fmt clippy python node console console-check pictures
 
 help: ## show this
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -55,6 +55,9 @@ package: build ## pack the program into dist/ for other machines: a tarball, a .
 
 names: setup ## add today's public names to the lists in tests/names/, which no release may fall behind
 	HOLDFAST_BLESS=1 $(TESTS) --only tests::lasting_names
+
+docs: setup ## regenerate the CLI, configuration and metrics references in docs/reference/
+	HOLDFAST_BLESS=1 $(TESTS) --only node/cli
 
 demo: build ## three nodes, a fleet, a kill -9 in the middle, and a verdict
 	bin/holdfast demo

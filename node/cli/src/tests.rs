@@ -13,6 +13,9 @@ use super::api::{Client, Request};
 use super::*;
 use fake::{Fake, Trouble};
 
+mod documented_commands;
+mod reference_pages;
+
 /// The cluster in memory that the HTTP edge is tested with.
 #[allow(dead_code)] // not all of it is used here
 #[path = "../../http/src/tests/fake.rs"]

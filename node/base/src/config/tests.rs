@@ -590,13 +590,10 @@ fn changes_are_named_with_what_becomes_of_them() {
 }
 
 #[test]
-fn what_can_be_reloaded_exists_and_is_documented() {
+fn every_reloadable_key_exists() {
     let config = settings_of(SMALL, &[]);
-    let page = include_str!("../../../../docs/reference/configuration.md");
     for key in settings::RELOADABLE {
         assert!(config.settings.iter().any(|setting| setting.key == *key), "{key}");
-        let name = key.split_once('.').map_or(*key, |(_, name)| name);
-        assert!(page.contains(name), "{key} is not in docs/reference/configuration.md");
     }
 }
 

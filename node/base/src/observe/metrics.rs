@@ -462,25 +462,6 @@ pub fn markdown() -> String {
 mod tests {
     use super::*;
 
-    /// To write the table anew: HOLDFAST_BLESS=1.
-    #[test]
-    fn the_reference_page_lists_every_metric_as_it_is() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
-        let page = std::fs::read_to_string(path).unwrap();
-        let (begin, end) = ("<!-- table -->\n", "<!-- /table -->\n");
-        let (before, rest) = page.split_once(begin).expect("the page marks its table");
-        let (table, after) = rest.split_once(end).expect("the page marks the end of its table");
-        if std::env::var_os("HOLDFAST_BLESS").is_some() {
-            std::fs::write(path, format!("{before}{begin}{}{end}{after}", markdown())).unwrap();
-            return;
-        }
-        assert_eq!(
-            table,
-            markdown(),
-            "run this test with HOLDFAST_BLESS=1 and commit {path}"
-        );
-    }
-
     #[test]
     fn replaced_series_are_escaped_and_disappear() {
         let (metrics, _) = Metrics::detached().unwrap();
