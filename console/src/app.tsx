@@ -1,10 +1,10 @@
-/** The page around all views: who looks, where they can go, and whether the node behind it still answers. */
+/** The application shell: session, navigation, routing and the connection banner. */
 
 import { useEffect, useState } from 'react';
 
-import { ask, Problem, signedOut } from './api/ask';
-import { useAsk } from './api/hooks';
-import type { Cluster as Known, Page, Session, Tenant } from './api/types';
+import { Problem, request, signOutListeners } from './api/client';
+import { useQuery } from './api/hooks';
+import type { Cluster as ClusterStatus, Page, Session, Tenant } from './api/types';
 import { consoles } from './consoles';
 import { clock } from './format';
 import { Access } from './pages/access';
@@ -22,9 +22,9 @@ import { NewJob } from './pages/new-job';
 import { Routes, RouteView } from './pages/routes';
 import { Rules, RuleView } from './pages/rules';
 import { tenant, to, useRoute } from './route';
-import { SessionOf, useMay, useSession } from './session';
+import { SessionProvider, usePermissions, useSession } from './session';
 import { signIn, SignIn } from './signin';
-import { Choice } from './ui/basics';
+import { Select } from './ui/basics';
 
 const VIEWS = [
   { path: '', label: 'Home', needs: 'devices:read' },
@@ -40,59 +40,59 @@ const VIEWS = [
   { path: 'backups', label: 'Backups', needs: 'backup:read' },
 ];
 
-type State = { session: Session } | { why: string } | 'looking';
+type State = { session: Session } | { reason: string } | 'loading';
 
 const LINK = 'sign-in';
-const OVER = 'This link has been used, or has ended. Sign in with a token, or ask for another link.';
+const LINK_EXPIRED = 'This link has expired or was already used. Sign in with a token, or request a new link.';
 
-/** A link signs in once: its code goes before anybody can copy the address. */
-async function begin(): Promise<State> {
+/** Loads the session. The one-time code of a sign-in link is first removed from the URL, so that it cannot be copied. */
+async function loadSession(): Promise<State> {
   const [, code] = new RegExp(`^#/${LINK}/([\\w-]+)`).exec(location.hash) ?? [];
   if (code) history.replaceState(null, '', '#/');
   try {
     if (code) await signIn(code);
-    return { session: (await ask<Session>({ path: '/api/v1/session' })).body };
+    return { session: (await request<Session>({ path: '/api/v1/session' })).body };
   } catch (error) {
-    if (error instanceof Problem && error.status === 401) return { why: code ? OVER : '' };
-    return { why: error instanceof Error ? error.message : String(error) };
+    if (error instanceof Problem && error.status === 401) return { reason: code ? LINK_EXPIRED : '' };
+    return { reason: error instanceof Error ? error.message : String(error) };
   }
 }
 
 export function App() {
-  const [state, setState] = useState<State>('looking');
-  const look = () => void begin().then(setState);
+  const [state, setState] = useState<State>('loading');
+  const reload = () => void loadSession().then(setState);
   useEffect(() => {
-    look();
-    const out = () => setState((state) => (typeof state === 'object' && 'session' in state ? { why: 'Your session has ended.' } : state));
-    signedOut.add(out);
+    reload();
+    const out = () => setState((state) => (typeof state === 'object' && 'session' in state ? { reason: 'Your session has ended.' } : state));
+    signOutListeners.add(out);
     addEventListener('hashchange', linked);
     return () => {
-      signedOut.delete(out);
+      signOutListeners.delete(out);
       removeEventListener('hashchange', linked);
     };
     function linked() {
-      if (location.hash.startsWith(`#/${LINK}/`)) look();
+      if (location.hash.startsWith(`#/${LINK}/`)) reload();
     }
   }, []);
-  if (state === 'looking') return null;
-  if ('why' in state) return <SignIn why={state.why} done={look} />;
-  const leave = () => void ask({ method: 'DELETE', path: '/api/v1/session' }).finally(() => setState({ why: '' }));
+  if (state === 'loading') return null;
+  if ('reason' in state) return <SignIn reason={state.reason} done={reload} />;
+  const signOut = () => void request({ method: 'DELETE', path: '/api/v1/session' }).finally(() => setState({ reason: '' }));
   return (
-    <SessionOf session={state.session}>
-      <Frame leave={leave} />
-    </SessionOf>
+    <SessionProvider session={state.session}>
+      <Layout signOut={signOut} />
+    </SessionProvider>
   );
 }
 
-function Frame({ leave }: { leave: () => void }) {
+function Layout({ signOut }: { signOut: () => void }) {
   const { parts } = useRoute();
   const session = useSession();
-  const may = useMay();
-  const views = VIEWS.filter(({ needs }) => may(needs));
-  const here = parts[0] ?? '';
-  const chosen = tenant();
+  const can = usePermissions();
+  const views = VIEWS.filter(({ needs }) => can(needs));
+  const currentPath = parts[0] ?? '';
+  const selectedTenant = tenant();
   useEffect(() => {
-    const label = VIEWS.find(({ path }) => path === here)?.label ?? 'Holdfast';
+    const label = VIEWS.find(({ path }) => path === currentPath)?.label ?? 'Holdfast';
     document.title = [parts.slice(1).join(' '), label, 'Holdfast'].filter(Boolean).join(' · ');
   });
   return (
@@ -101,36 +101,36 @@ function Frame({ leave }: { leave: () => void }) {
         event.preventDefault();
         document.querySelector<HTMLElement>('main h1')?.focus();
       }}>
-        To the content
+        Skip to content
       </a>
       <nav className="views" aria-label="Views">
         <strong>Holdfast</strong>
         <ul>
           {views.map(({ path, label }) => (
             <li key={path}>
-              <a href={to([path])} aria-current={path === here ? 'page' : undefined}>
+              <a href={to([path])} aria-current={path === currentPath ? 'page' : undefined}>
                 {label}
               </a>
             </li>
           ))}
         </ul>
         <footer>
-          {may('tenants:read') && !session.tenant && (
-            <Tenants value={chosen} set={(name) => location.assign(to([here], { tenant: name }))} />
+          {can('tenants:read') && !session.tenant && (
+            <Tenants value={selectedTenant} set={(name) => location.assign(to([currentPath], { tenant: name }))} />
           )}
           <small>
             {session.name || session.who}
             {session.role && `, ${session.role}`}
           </small>
-          <button type="button" className="quiet" onClick={leave}>
+          <button type="button" className="quiet" onClick={signOut}>
             Sign out
           </button>
         </footer>
       </nav>
       <div className="page">
-        <Away />
-        {/* Anew for another tenant, and for another thing of the same kind. */}
-        <main id="main" key={`${chosen}/${parts.join('/')}`}>
+        <ConnectionBanner />
+        {/* The key remounts the view when the tenant or the resource changes. */}
+        <main id="main" key={`${selectedTenant}/${parts.join('/')}`}>
           <View parts={parts} />
         </main>
       </div>
@@ -139,15 +139,15 @@ function Frame({ leave }: { leave: () => void }) {
 }
 
 function View({ parts: [view = '', id] }: { parts: string[] }) {
-  const may = useMay();
+  const can = usePermissions();
   const needs = VIEWS.find(({ path }) => path === view)?.needs;
-  if (!needs) return <Nothing />;
-  if (!may(needs)) return <p className="trouble">Your token does not let you see this: it needs {needs}.</p>;
+  if (!needs) return <NotFound />;
+  if (!can(needs)) return <p className="error">This page requires the {needs} permission.</p>;
   switch (view) {
     case 'devices':
       return id ? <Device id={id} /> : <Devices />;
     case 'jobs':
-      if (id === 'new') return may('twins:write') ? <NewJob /> : <p className="trouble">Creating a job needs the permission twins:write.</p>;
+      if (id === 'new') return can('twins:write') ? <NewJob /> : <p className="error">Creating a job requires the twins:write permission.</p>;
       return id ? <JobView id={id} /> : <Jobs />;
     case 'alarms':
       return id ? <AlarmView id={id} /> : <Alarms />;
@@ -170,43 +170,43 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
   }
 }
 
-const Nothing = () => (
-  <p className="trouble">
-    There is no such view. <a href={to([])}>Home</a>
+const NotFound = () => (
+  <p className="error">
+    Page not found. <a href={to([])}>Home</a>
   </p>
 );
 
 function Tenants({ value, set }: { value: string; set: (name: string) => void }) {
-  const { body } = useAsk<Page<Tenant>>({ path: '/api/v1/tenants' }, 15_000);
+  const { body } = useQuery<Page<Tenant>>({ path: '/api/v1/tenants' }, 15_000);
   const names = [...new Set([...(body?.items ?? []).map(({ name }) => name), value || 'default'])];
   if (names.length < 2) return null;
   return (
-    <Choice
+    <Select
       label="Tenant"
       value={value || 'default'}
-      among={names.map((name) => [name, name] as const)}
+      options={names.map((name) => [name, name] as const)}
       set={(name) => set(name === 'default' ? '' : name)}
     />
   );
 }
 
-const BEAT_MS = 3_000;
+const HEARTBEAT_MS = 3_000;
 
-/** The others go on serving: says where, and loses nothing of the view. */
-function Away() {
-  const may = useMay();
-  const beat = useAsk<Session>({ path: '/api/v1/session' }, BEAT_MS);
-  const cluster = useAsk<Known>(may('cluster:read') ? { path: '/api/v1/cluster' } : null, 30_000);
-  if (beat.problem?.kind !== 'away') return null;
+/** Shown while this node is unreachable. Links to the same view on the other nodes. */
+function ConnectionBanner() {
+  const can = usePermissions();
+  const heartbeat = useQuery<Session>({ path: '/api/v1/session' }, HEARTBEAT_MS);
+  const cluster = useQuery<ClusterStatus>(can('cluster:read') ? { path: '/api/v1/cluster' } : null, 30_000);
+  if (heartbeat.problem?.kind !== 'unreachable') return null;
   const others = cluster.body ? consoles(cluster.body).filter(({ id }) => id !== cluster.body?.answered_by) : [];
   return (
-    <div className="away" role="alert">
-      <strong>The node that sends you this page does not answer.</strong> What you see is from{' '}
-      {clock(beat.at)}; it goes on by itself when the node is back.
+    <div className="unreachable" role="alert">
+      <strong>The node that serves this page is not responding.</strong> Last updated at{' '}
+      {clock(heartbeat.at)}. Updates resume automatically when the node recovers.
       {others.length > 0 && (
         <>
           {' '}
-          Others serve meanwhile:{' '}
+          Open this page on another node:{' '}
           {others.map((node) => (
             <a key={node.id} href={`${node.origin}/${location.hash}`}>
               node {node.id}

@@ -1,4 +1,4 @@
-/** Where the other nodes serve this page. */
+/** The console URLs of the other nodes. */
 
 import type { Cluster, Node } from './api/types';
 
@@ -6,8 +6,8 @@ const parsed = (address: string) => URL.parse(`any://${address}`);
 const isLocal = (host: string) => /^(127\.|0\.0\.0\.0$|localhost$|\[::1?\]$)/.test(host);
 
 /**
- * Nodes tell their plain address, which may be good on their own machine only. Then another node is taken to be reached
- * as this one is: at the host by which its peers know it, and at a port as far from ours as its plain one is.
+ * Nodes advertise their plain HTTP address, which may be a loopback address. In that case, or over TLS, the URL is derived
+ * from the current one: the host is the node's peer host, and the port is shifted by the difference between the HTTP ports.
  */
 function origin(node: Node, here: Node): string | undefined {
   if (node.id === here.id) return location.origin;

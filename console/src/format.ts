@@ -1,4 +1,4 @@
-/** Figures and times as people read them. */
+/** Formatting of numbers, times and durations. */
 
 import type { Json } from './api/types';
 
@@ -29,7 +29,7 @@ export function bytes(value: number): string {
   return `${NUMBER.format(value / 1024 ** at)} ${units[at] ?? ''}`;
 }
 
-/** `3 min`: a length of time, by its largest unit. */
+/** Formats a duration in its largest unit, such as `3 min`. */
 export function span(ms: number): string {
   const secs = Math.max(0, Math.round(ms / 1000));
   if (secs < 60) return `${secs} s`;
@@ -44,12 +44,12 @@ export function ago(at: string, now = Date.now()): string {
   return past < 1_500 ? 'just now' : `${span(past)} ago`;
 }
 
-/** As the clock on the wall says it, to the second. */
-export const moment = (at: string | number) => new Date(at).toLocaleString('sv-SE');
+/** Local date and time, to the second. */
+export const dateTime = (at: string | number) => new Date(at).toLocaleString('sv-SE');
 
 export const clock = (at: number) => new Date(at).toLocaleTimeString('sv-SE');
 
-/** One line of any value. */
+/** Formats any value on one line. */
 export const short = (value: Json | undefined) =>
   value === undefined || value === null ? '–' : typeof value === 'string' ? value : JSON.stringify(value);
 

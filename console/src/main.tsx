@@ -9,4 +9,4 @@ const root = document.getElementById('root');
 const isSupported = typeof (JSON as Partial<JSON>).rawJSON === 'function';
 const UNSUPPORTED = 'This browser is too old for the console: it lacks JSON.rawJSON. Use a current version of Chrome, Edge, Firefox or Safari.';
 
-if (root) createRoot(root).render(isSupported ? <App /> : <p className="trouble">{UNSUPPORTED}</p>);
+if (root) createRoot(root).render(isSupported ? <App /> : <p className="error">{UNSUPPORTED}</p>);

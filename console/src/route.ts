@@ -1,8 +1,8 @@
-/** Where the page is: all of it stands behind the `#`, so that any address can be sent to a colleague. */
+/** Hash-based routing. The URL fragment holds all view state, so every view can be shared as a link. */
 
 import { useSyncExternalStore } from 'react';
 
-import type { Query } from './api/ask';
+import type { Query } from './api/client';
 
 export interface Route {
   parts: string[];
@@ -11,10 +11,10 @@ export interface Route {
 
 export function parse(hash: string): Route {
   const [path = '', query = ''] = hash.replace(/^#?\/?/, '').split(/\?(.*)/s);
-  return { parts: path.split('/').filter(Boolean).map(plain), query: new URLSearchParams(query) };
+  return { parts: path.split('/').filter(Boolean).map(decode), query: new URLSearchParams(query) };
 }
 
-function plain(text: string): string {
+function decode(text: string): string {
   try {
     return decodeURIComponent(text);
   } catch {
@@ -25,39 +25,39 @@ function plain(text: string): string {
 /** A list as one query parameter. Device ids may contain commas. */
 export const joinList = (items: Iterable<string>) => [...items].map(encodeURIComponent).join(',');
 
-export const splitList = (text: string) => text.split(',').filter(Boolean).map(plain);
+export const splitList = (text: string) => text.split(',').filter(Boolean).map(decode);
 
-/** Whose devices are meant, where the token is good for all tenants; empty: the token's own, or `default`. */
+/** The tenant selected with a cluster-wide token. Empty means the token's own tenant, or `default`. */
 export const tenant = () => parse(location.hash).query.get('tenant') ?? '';
 
-/** The address of a view, for the same tenant unless `query` names one. */
+/** The URL of a view. It keeps the current tenant unless `query` sets one. */
 export function to(parts: string[], query: Query = {}): string {
-  const words = new URLSearchParams();
+  const params = new URLSearchParams();
   const all: Query = { tenant: tenant(), ...query };
-  for (const [name, value] of Object.entries(all)) if (value) words.set(name, String(value));
-  const text = words.toString();
+  for (const [name, value] of Object.entries(all)) if (value) params.set(name, String(value));
+  const text = params.toString();
   return `#/${parts.map(encodeURIComponent).join('/')}${text ? `?${text}` : ''}`;
 }
 
-const listen = (tell: () => void) => {
-  addEventListener('hashchange', tell);
-  return () => removeEventListener('hashchange', tell);
+const subscribe = (listener: () => void) => {
+  addEventListener('hashchange', listener);
+  return () => removeEventListener('hashchange', listener);
 };
 
-export const useRoute = (): Route => parse(useSyncExternalStore(listen, () => location.hash));
+export const useRoute = (): Route => parse(useSyncExternalStore(subscribe, () => location.hash));
 
-/** Goes on within a view, without a step for the button that leads back. */
+/** Navigates without adding a browser history entry. */
 export function replace(hash: string): void {
   history.replaceState(null, '', hash);
   dispatchEvent(new HashChangeEvent('hashchange'));
 }
 
-/** One word of the view's address: a filter, a chosen part. */
-export function useWord(name: string, fallback = ''): [string, (value: string) => void] {
+/** A query parameter of the current view, such as a filter or the selected tab. */
+export function useQueryParam(name: string, fallback = ''): [string, (value: string) => void] {
   const { parts, query } = useRoute();
   const set = (value: string) => {
-    const words = Object.fromEntries(query);
-    replace(to(parts, { ...words, [name]: value === fallback ? '' : value }));
+    const params = Object.fromEntries(query);
+    replace(to(parts, { ...params, [name]: value === fallback ? '' : value }));
   };
   return [query.get(name) ?? fallback, set];
 }

@@ -1,23 +1,23 @@
-/** Who looks, and what they may. */
+/** The current session and its permissions. */
 
 import type { ReactNode } from 'react';
 import { createContext, useContext } from 'react';
 
 import type { Session } from './api/types';
 
-const Signed = createContext<Session | null>(null);
+const SessionContext = createContext<Session | null>(null);
 
-export const SessionOf = ({ session, children }: { session: Session; children: ReactNode }) => (
-  <Signed value={session}>{children}</Signed>
+export const SessionProvider = ({ session, children }: { session: Session; children: ReactNode }) => (
+  <SessionContext value={session}>{children}</SessionContext>
 );
 
 export function useSession(): Session {
-  const session = useContext(Signed);
-  if (!session) throw new Error('only who has signed in sees this');
+  const session = useContext(SessionContext);
+  if (!session) throw new Error('useSession requires a signed-in session');
   return session;
 }
 
-export function useMay(): (permission: string) => boolean {
+export function usePermissions(): (permission: string) => boolean {
   const { permissions } = useSession();
   return (permission) => permissions.includes(permission);
 }

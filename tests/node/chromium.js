@@ -1,4 +1,4 @@
-// The browser of all scripts: Debian's Chromium, or the one that CHROMIUM names.
+// Launches Debian's Chromium, or the binary that CHROMIUM names.
 'use strict';
 
 const { chromium } = require('playwright-core');
@@ -6,6 +6,6 @@ const { chromium } = require('playwright-core');
 exports.launch = () =>
   chromium.launch({
     executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
-    // The browser's own sandbox refuses root.
+    // Chromium's sandbox does not run as root.
     chromiumSandbox: process.getuid() !== 0,
   });

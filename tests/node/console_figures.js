@@ -1,10 +1,10 @@
-// Measures the console in a real browser, on three nodes of its own. Prints figures, and judges none.
+// Benchmarks the console in a real browser against a temporary three-node cluster. Prints results without thresholds.
 //
 // Usage: node console_figures.js PROGRAM [memory] [day] [fleet] [--devices N] [--messages N] [--minutes N] [--speed N]
 //
 // memory  Home and a device's live telemetry stay open for --minutes; their timers run --speed times as fast
-// day     until a device's chart shows --messages messages
-// fleet   from opening the address of Home and of Devices until they answer, with --devices registered
+// day     time until a device's chart shows --messages messages
+// fleet   load time of Home and Devices, with --devices registered
 'use strict';
 /* global document, requestAnimationFrame, window */ // within the page
 
@@ -27,10 +27,10 @@ const option = (name) => Number(values[name] ?? DEFAULTS[name]);
 const [program, ...wanted] = positionals;
 
 const REPETITIONS = 7;
-const PATIENCE = 120_000;
-/** The page asks who it is this often: its clock. */
+const TIMEOUT_MS = 120_000;
+/** The page polls its session at this interval, which serves as its clock. */
 const BEAT_SECS = 3;
-const LOOKS = 6;
+const SAMPLES = 6;
 
 const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'holdfast-figures-'));
 const holdfast = (...args) => execFileSync(program, [...args, '--dir', dir], { stdio: ['ignore', 'ignore', 'pipe'] });
@@ -39,7 +39,7 @@ let browser;
 
 const base = (at = 0) => `http://${cluster.nodes[at].http}`;
 
-/** `undefined`: the cluster has too much to do. */
+/** Returns `undefined` if the cluster is overloaded. */
 async function api(method, path, body, at = 0) {
   const answer = await fetch(`${base(at)}${path}`, {
     method,
@@ -53,24 +53,24 @@ async function api(method, path, body, at = 0) {
 }
 
 async function must(method, path, body, at) {
-  for (const until = Date.now() + PATIENCE; Date.now() < until; await pause(200)) {
-    const told = await api(method, path, body, at);
-    if (told) return told;
+  for (const until = Date.now() + TIMEOUT_MS; Date.now() < until; await pause(200)) {
+    const response = await api(method, path, body, at);
+    if (response) return response;
   }
-  throw new Error(`${method} ${path}: the cluster does not take it`);
+  throw new Error(`${method} ${path}: timed out while the cluster was overloaded`);
 }
 
 const message = (n) => ({ temperature: 20 + Math.round(Math.sin(n / 500) * 50) / 10, humidity: 40 + (n % 17), door: 'closed' });
 
-/** A browser that has signed in, and has nothing in its cache. */
-async function newcomer() {
+/** A signed-in page with an empty cache. */
+async function freshPage() {
   const context = await browser.newContext({ viewport: { width: 1600, height: 900 } });
-  context.setDefaultTimeout(PATIENCE);
+  context.setDefaultTimeout(TIMEOUT_MS);
   await context.request.post(`${base()}/api/v1/session`, { headers: { Authorization: `Bearer ${cluster.token}` } });
   return context.newPage();
 }
 
-/** Within the page: notes the first frame in which each selector finds its text. */
+/** Runs in the page: records the first frame in which every selector matches its text. */
 function watchFor(parts) {
   const isThere = ([selector, text]) => [...document.querySelectorAll(selector)].some((part) => part.textContent.includes(text));
   window.shown = new Promise((resolve) => {
@@ -80,22 +80,22 @@ function watchFor(parts) {
 }
 
 async function shownAt(page) {
-  const ms = await Promise.race([page.evaluate(() => window.shown), pause(PATIENCE, NaN, { ref: false })]);
+  const ms = await Promise.race([page.evaluate(() => window.shown), pause(TIMEOUT_MS, NaN, { ref: false })]);
   await page.context().close();
   return ms;
 }
 
-/** From the navigation on, in a browser process that has just started. */
+/** Measures from navigation, in a new browser context. */
 async function opening(view, parts) {
-  const page = await newcomer();
+  const page = await freshPage();
   await page.addInitScript(watchFor, parts);
   await page.goto(`${base()}/#/${view}`);
   return shownAt(page);
 }
 
-/** From a click on, in a console that is open. */
+/** Measures from a click in an open console. */
 async function following(view, link, parts) {
-  const page = await newcomer();
+  const page = await freshPage();
   await page.goto(`${base()}/#/${view}`);
   await page.getByRole('link', { name: link }).waitFor();
   await page.evaluate(watchFor, parts);
@@ -113,9 +113,9 @@ async function report(what, measure) {
 
 const resident = (pid) => Number(/VmRSS:\s+(\d+)/.exec(fs.readFileSync(`/proc/${pid}/status`, 'utf8'))[1]) / 1024;
 
-/** A page whose timers run faster, and that counts its beats. */
+/** Opens a page with accelerated timers that counts its session polls. */
 async function leftOpen(view) {
-  const page = await newcomer();
+  const page = await freshPage();
   await page.addInitScript((speed) => {
     for (const name of ['setTimeout', 'setInterval']) {
       const real = window[name];
@@ -149,8 +149,8 @@ const sections = {
     await send(0);
     const [home, device] = [await leftOpen(''), await leftOpen('devices/live?show=telemetry&span=-15m')];
     const began = Date.now();
-    for (let look = 1, sent = 1; look <= LOOKS; look += 1) {
-      const minutes = (option('minutes') * look) / LOOKS;
+    for (let look = 1, sent = 1; look <= SAMPLES; look += 1) {
+      const minutes = (option('minutes') * look) / SAMPLES;
       while (Math.min(await home.minutes(), await device.minutes()) < minutes) {
         await Promise.all([send(sent++), pause(1_000 / option('speed'))]);
       }
@@ -178,7 +178,7 @@ const sections = {
       });
     }
     const chart = [['.chart:has(canvas)', 'body.temperature']];
-    // They were all stored just now, so that any span holds them all.
+    // All messages were just stored, so every time range includes them.
     await report(`${what}, from the click to the chart`, () => following('devices/day', 'Telemetry', chart));
     await report(`${what}, from the address to the chart`, () => opening('devices/day?show=telemetry&span=-24h', chart));
   },
@@ -195,7 +195,7 @@ const sections = {
     await Promise.all(Array.from({ length: 300 }, (_, lane) => register(lane)));
     const what = `${option('devices')} devices`;
     const rows = ['tbody a', 'pump-000000'];
-    await report(`${what}, Home with verdict and alarms`, () => opening('', [['.verdict', 'shards served'], ['h2', 'Open alarms: ']]));
+    await report(`${what}, Home with verdict and alarms`, () => opening('', [['.verdict', 'shards available'], ['h2', 'Open alarms: ']]));
     await report(`${what}, Devices with rows and their number`, () => opening('devices', [rows, ['strong', ' devices']]));
     await report(`${what}, Devices with rows`, () => opening('devices', [rows]));
   },

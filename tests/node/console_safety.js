@@ -1,4 +1,4 @@
-// The console acts only on what it shows, and shows no good news that it has not verified.
+// The console's actions match what it displays, and it never reports an unverified status as healthy.
 //
 // Usage: node console_safety.js SCENARIO CLUSTER_JSON. Each scenario needs a cluster of its own.
 'use strict';
@@ -10,7 +10,7 @@ const http = require('node:http');
 const net = require('node:net');
 const path = require('node:path');
 
-const { api, base, click, cluster, confirm, dialog, eventually, go, please, register, run, signIn } = require('./console_support');
+const { api, base, click, cluster, confirm, dialog, eventually, go, supervise, register, run, signIn } = require('./console_support');
 
 // Each is changed by a round trip through a JavaScript number.
 const NUMBERS = ['8944500102198304826', '89445001021983048261234', '0.12345678901234567890123', '1.0'];
@@ -26,7 +26,7 @@ async function raw(method, resource, body) {
 }
 
 const button = (page, name) => page.getByRole('button', { name, exact: true });
-const filter = (page) => page.getByRole('combobox', { name: 'Devices where' });
+const filter = (page) => page.getByRole('combobox', { name: 'Device filter' });
 const newestJob = async () => (await api('GET', 'jobs')).items[0];
 
 async function jobForm(page) {
@@ -44,7 +44,7 @@ async function jobForm(page) {
   assert.equal(await newestJob(), undefined);
 
   // The command starts the same job as the button.
-  await page.getByText('As a command').click();
+  await page.getByText('Show command').click();
   const command = await page.locator('.request code').first().textContent();
   await click(page, 'Start');
   await click(page, 'Start on 2 devices');
@@ -101,29 +101,29 @@ async function jobList(page) {
   await page.unroute(listQuery);
 }
 
-// The form names the scope of the token, and its default is the narrow one.
+// The form shows the token's scope and defaults to a single tenant.
 async function tokenForm(page) {
   await go(page, 'access', 'Access');
   for (const [name, scope, tenant] of [['narrow', undefined, 'default'], ['wide', 'all tenants and the cluster', null]]) {
     await click(page, 'New token');
     await page.getByLabel(/^Name/).fill(name);
-    if (scope) await page.getByLabel('Valid for').selectOption({ label: scope });
+    if (scope) await page.getByLabel('Scope').selectOption({ label: scope });
     await click(page, 'Create');
-    await page.getByText(`The token of ${name}`).waitFor();
+    await page.getByText(`Token for ${name}`).waitFor();
     assert.equal((await api('GET', 'tokens')).items.find((token) => token.name === name).tenant, tenant);
   }
 }
 
 async function deviceList(page) {
   await go(page, 'devices', 'Devices');
-  await page.getByLabel('Choose plant-1').check();
-  await page.getByRole('link', { name: 'Job for the 1 chosen' }).waitFor();
+  await page.getByLabel('Select plant-1').check();
+  await page.getByRole('link', { name: 'New job for 1 selected' }).waitFor();
   await filter(page).fill("tags.site = 'lab'");
   await page.getByText('Not applied yet').waitFor();
-  assert.equal(await page.getByRole('link', { name: /^Job for/ }).count(), 0);
+  assert.equal(await page.getByRole('link', { name: /^New job for/ }).count(), 0);
   await filter(page).press('Enter');
   // The hidden device is no longer selected.
-  await page.getByRole('link', { name: 'Job for all of them' }).click();
+  await page.getByRole('link', { name: 'New job for all matching' }).click();
   await page.getByRole('status').getByText('2 devices').waitFor();
 }
 
@@ -161,7 +161,7 @@ async function longNumbers(page) {
 async function ruleEditor(page) {
   const patch = `{"iccid":${ICCID},"motor":null}`;
   await raw('PUT', 'rules/overheat', `{"raise":"body.oil > 120","then":[{"twin":{"desired":${patch}}}]}`);
-  const text = page.getByRole('textbox', { name: /^The rule/ });
+  const text = page.getByRole('textbox', { name: /^Definition/ });
   await go(page, 'rules/new', 'New rule');
   await page.getByLabel(/^Name/).fill('overheat');
   await text.fill('raise = "body.room > 30"');
@@ -234,7 +234,7 @@ async function failingDestination(page, headline) {
   await confirm(page, 'Send test');
   await row.getByText('Delivered.').waitFor();
   await api('DELETE', 'routes/all');
-  await row.getByText('no failure').waitFor();
+  await row.getByText('no errors').waitFor();
   receiver.close();
 }
 
@@ -244,24 +244,24 @@ run({
     await register(['plant-1', 'plant-2', 'plant-3'], { site: 'plant' });
     const page = await signIn();
     for (const check of [jobForm, jobControls, jobList, tokenForm, deviceList, longNumbers, ruleEditor]) await check(page);
-    assert.deepEqual(page.complaints, []);
+    assert.deepEqual(page.errors, []);
   },
 
   async home() {
     const page = await signIn();
     const headline = page.getByRole('region', { name: 'State' }).getByRole('status');
-    await page.getByText('No alarm is open.').waitFor();
+    await page.getByText('There are no open alarms.').waitFor();
 
     // A result that was good a moment ago is not repeated once the query fails.
     const alarmQueries = /\/api\/v1\/alarms/;
     await page.route(alarmQueries, (route) => route.fulfill({ status: 503, json: { detail: 'shard 1 has no leader' } }));
     await headline.getByText(/alarm status unknown/i).waitFor();
-    assert.equal(await page.getByText('No alarm is open.').count(), 0);
+    assert.equal(await page.getByText('There are no open alarms.').count(), 0);
     for (const [view, heading] of [['alarms', 'Alarms'], ['devices/zone?show=alarms', 'zone']]) {
       await api('PUT', 'devices/zone', {});
       await go(page, view, heading);
       await page.getByText('Unknown: the request failed.').waitFor();
-      assert.equal(await page.getByText(/No alarm/).count(), 0);
+      assert.equal(await page.getByText(/There are no (open )?alarms/).count(), 0);
     }
     await page.unroute(alarmQueries);
 
@@ -281,8 +281,8 @@ run({
     await go(page, '', 'Home');
     await headline.getByText(/^1 critical alarm,.* \d+ info alarms/).waitFor();
     const first = page.getByRole('region', { name: /^Open alarms/ }).getByRole('listitem').first();
-    assert.match(await first.textContent(), /critical fire at zone/);
-    assert.deepEqual(page.complaints, []);
+    assert.match(await first.textContent(), /critical fire on zone/);
+    assert.deepEqual(page.errors, []);
   },
 
   async history() {
@@ -292,7 +292,7 @@ run({
     const chart = page.getByRole('figure', { name: /^Devices/ });
     const points = async () => {
       await page.reload();
-      await click(chart, 'As a table');
+      await click(chart, 'Show table');
       const cells = (rows) => rows.map((row) => [...row.children].map((cell) => cell.textContent));
       return new Map(await chart.locator('tbody tr').evaluateAll(cells));
     };
@@ -305,14 +305,14 @@ run({
     let time;
     await eventually('a step with all devices', async () => ([time] = [...(await points())].findLast(([, count]) => count === '3') ?? [])[0]);
 
-    await please('kill 3');
+    await supervise('kill 3');
     assert.equal((await points()).get(time), '3');
     await page.getByText('Node 3 is missing from the charts after').waitFor();
     // After this restart, the samples of node 3 can only come from the file of node 1.
-    await please('kill 1');
-    await please('start 1');
+    await supervise('kill 1');
+    await supervise('start 1');
     await eventually('the console after the restart', async () => (await fetch(`${base()}/readyz`)).ok);
     assert.equal((await points()).get(time), '3');
-    assert.deepEqual(page.complaints, []);
+    assert.deepEqual(page.errors, []);
   },
 });

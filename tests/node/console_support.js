@@ -11,8 +11,8 @@ const { launch } = require('./chromium');
 
 const [, , scenario, file] = process.argv;
 const cluster = JSON.parse(fs.readFileSync(file, 'utf8'));
-const PATIENCE = 30_000;
-const LOOKS = [
+const TIMEOUT_MS = 30_000;
+const DISPLAYS = [
   [400, 'light'],
   [1600, 'dark'],
 ];
@@ -20,7 +20,7 @@ const LOOKS = [
 const base = (at = 0) => `http://${cluster.nodes[at].http}`;
 
 async function api(method, path, body, token = cluster.token) {
-  for (const until = Date.now() + PATIENCE; ; ) {
+  for (const until = Date.now() + TIMEOUT_MS; ; ) {
     const answer = await fetch(`${base()}/api/v1/${path}`, {
       method,
       headers: { Authorization: `Bearer ${token}`, 'Content-Type': 'application/json' },
@@ -32,45 +32,45 @@ async function api(method, path, body, token = cluster.token) {
   }
 }
 
-// Status and name of the problem with which a request is refused.
-async function refusal(method, path, body, { token = cluster.token, at = 0 } = {}) {
+// Returns the status and problem type of a rejected request.
+async function rejection(method, path, body, { token = cluster.token, at = 0 } = {}) {
   const headers = { Authorization: `Bearer ${token}`, 'Content-Type': 'application/json' };
   const answer = await fetch(`${base(at)}/api/v1/${path}`, { method, headers, body: JSON.stringify(body) });
   return `${answer.status} ${(await answer.json()).type?.split(':').pop()}`;
 }
 
 async function eventually(what, probe) {
-  for (const until = Date.now() + PATIENCE; Date.now() < until; ) {
+  for (const until = Date.now() + TIMEOUT_MS; Date.now() < until; ) {
     if (await probe()) return;
     await new Promise((resolve) => setTimeout(resolve, 100));
   }
-  throw new Error(`${what}: not within ${PATIENCE} ms`);
+  throw new Error(`${what}: not within ${TIMEOUT_MS} ms`);
 }
 
-// The test that runs this script does what a supervisor would.
+// Sends a command, such as `kill 1`, to the Rust test that runs this script.
 const lines = readline.createInterface({ input: process.stdin })[Symbol.asyncIterator]();
-async function please(what) {
+async function supervise(what) {
   console.log(what);
   assert.equal((await lines.next()).value, 'ok');
 }
 
 let browser;
 
-// A page that may load nothing from elsewhere and has nothing to complain of.
+// Opens a page that records script errors and requests to other hosts in `page.errors`.
 async function open(options = {}) {
   const context = await browser.newContext({ viewport: { width: 1600, height: 900 }, ...options });
   const page = await context.newPage();
-  page.setDefaultTimeout(PATIENCE);
-  page.complaints = [];
-  page.on('pageerror', (error) => page.complaints.push(String(error)));
+  page.setDefaultTimeout(TIMEOUT_MS);
+  page.errors = [];
+  page.on('pageerror', (error) => page.errors.push(String(error)));
   page.on('console', (message) => {
-    // The browser tells of each refused request; what the page makes of those is looked at where they are meant.
-    if (message.type() === 'error' && !message.text().startsWith('Failed to load')) page.complaints.push(message.text());
+    // The browser logs every failed request. Tests that expect such failures check them separately.
+    if (message.type() === 'error' && !message.text().startsWith('Failed to load')) page.errors.push(message.text());
   });
   page.on('request', (request) => {
     const { protocol, host } = new URL(request.url());
     const isOwn = cluster.nodes.some((node) => node.http === host || node.https === host) || protocol === 'data:';
-    if (!isOwn) page.complaints.push(`asked for ${request.url()}`);
+    if (!isOwn) page.errors.push(`unexpected request to ${request.url()}`);
   });
   return page;
 }
@@ -89,8 +89,8 @@ const go = async (page, view, heading) => {
   await page.getByRole('heading', { level: 1, name: heading }).waitFor();
 };
 
-// What the page shows now fits its width, and axe finds nothing serious.
-async function isForEverybody(page) {
+// Asserts that the page does not overflow horizontally and that axe finds no serious violations.
+async function assertAccessible(page) {
   const what = `${page.url()} at ${page.viewportSize().width}`;
   const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
   assert(wide <= 0, `${what}: ${wide} pixels too wide`);
@@ -101,21 +101,21 @@ async function isForEverybody(page) {
   assert.deepEqual(said, [], what);
 }
 
-async function isForEverybodyAtBothWidths(page) {
-  for (const [width, colorScheme] of LOOKS) {
+async function assertAccessibleAtBothWidths(page) {
+  for (const [width, colorScheme] of DISPLAYS) {
     await page.setViewportSize({ width, height: 900 });
     await page.emulateMedia({ colorScheme });
-    await isForEverybody(page);
+    await assertAccessible(page);
   }
 }
 
 const click = (within, name) => within.getByRole('button', { name, exact: true }).click();
 const dialog = (page) => page.getByRole('dialog').last();
 
-// Clicks a button, and the one that asks whether it is meant.
+// Clicks a button and then confirms the dialog that it opens.
 async function confirm(page, name) {
   await click(page, name);
-  // The first button can itself be in a dialog, which is the last one until the question appears.
+  // The first button can itself be in a dialog, so the confirmation is selected by name.
   await click(page.getByRole('dialog', { name, exact: true }), name);
 }
 
@@ -153,13 +153,13 @@ module.exports = {
   eventually,
   file,
   go,
-  isForEverybody,
-  isForEverybodyAtBothWidths,
+  assertAccessible,
+  assertAccessibleAtBothWidths,
   link,
-  LOOKS,
+  DISPLAYS,
   open,
-  please,
-  refusal,
+  supervise,
+  rejection,
   register,
   run,
   signIn,

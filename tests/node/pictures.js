@@ -1,4 +1,4 @@
-// Takes the pictures of the documentation: a fleet at work, a pump that is too hot, and a node that has died.
+// Takes the documentation's screenshots: a running fleet, an overheating pump and a failed node.
 //
 // Usage: node pictures.js PROGRAM FOLDER
 'use strict';

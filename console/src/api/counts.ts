@@ -1,11 +1,11 @@
 /** Counts for confirmations and for the home page, queried over the whole tenant. */
 
-import { ask, askInTime } from './ask';
+import { request, requestWithTimeout } from './client';
 import type { Alarm, Page } from './types';
 
 /** The number of devices that match an expression; without one, of all devices. */
 export async function countDevices(where?: string): Promise<number> {
-  return (await ask<{ count: number }>({ method: 'POST', path: '/api/v1/query', body: { where, count: true } })).body.count;
+  return (await request<{ count: number }>({ method: 'POST', path: '/api/v1/query', body: { where, count: true } })).body.count;
 }
 
 /** Most urgent first. */
@@ -24,7 +24,7 @@ const ALARMS_MAX = 200;
 const PAGES_MAX = 50;
 
 async function alarmPage(signal: AbortSignal, severity?: string, cursor?: string | null): Promise<Page<Alarm>> {
-  return (await askInTime<Page<Alarm>>({ path: '/api/v1/alarms', query: { severity, cursor, limit: ALARMS_MAX } }, signal)).body;
+  return (await requestWithTimeout<Page<Alarm>>({ path: '/api/v1/alarms', query: { severity, cursor, limit: ALARMS_MAX } }, signal)).body;
 }
 
 async function ofSeverity(severity: string, signal: AbortSignal): Promise<OpenAlarms> {

@@ -1,15 +1,15 @@
-/** Live events of devices: server-sent ones, read by hand, because a browser's own reader can say nothing of itself. */
+/** Live device events. The SSE stream is parsed here because `EventSource` cannot send request headers. */
 
-import type { Query } from './ask';
-import { send } from './ask';
+import type { Query } from './client';
+import { send } from './client';
 import { parseResponse } from './json';
 import type { LiveEvent } from './types';
 
-/** Before the next try to reach a node that is away. */
+/** Delay before reconnecting. */
 const RETRY_MS = 2_000;
 
-/** Tells of each event until the signal; after a break it goes on behind the last one. */
-export async function follow(query: Query, signal: AbortSignal, tell: (event: LiveEvent) => void): Promise<void> {
+/** Calls `listener` for each event until the signal aborts. After a disconnect, resumes from the last event. */
+export async function follow(query: Query, signal: AbortSignal, listener: (event: LiveEvent) => void): Promise<void> {
   let last: string | undefined;
   while (!signal.aborted) {
     try {
@@ -17,10 +17,10 @@ export async function follow(query: Query, signal: AbortSignal, tell: (event: Li
       const response = await send({ path: '/api/v1/events', query, headers }, signal);
       for await (const [id, data] of messages(response)) {
         last = id || last;
-        tell(parseResponse(data) as LiveEvent);
+        listener(parseResponse(data) as LiveEvent);
       }
     } catch {
-      // Told by whatever else the page asks.
+      // The page's other requests report the failure.
     }
     await new Promise((done) => setTimeout(done, RETRY_MS));
   }

@@ -1,9 +1,9 @@
-/** What happened to one device, from the feed of changes: as far back as a page should look, and on from there. */
+/** Recent and live events of one device, read from the change feed. */
 
 import { useEffect, useState } from 'react';
 
-import type { Asked, Problem } from './ask';
-import { ask } from './ask';
+import type { ApiRequest, Problem } from './client';
+import { request } from './client';
 import { follow } from './events';
 import { asProblem } from './hooks';
 import type { Device, LiveEvent } from './types';
@@ -13,28 +13,28 @@ interface Records {
   next: number | null;
 }
 
-interface Part {
+interface Partition {
   shard: number;
   oldest: number;
   end: number;
 }
 
-/** Of the shard's changes, which are those of many devices. */
-const LOOKED_AT = 5_000;
-const KEPT = 100;
+/** Number of recent records to scan. The shard's feed contains the changes of many devices. */
+const SCAN_RECORDS = 5_000;
+const EVENTS_MAX = 100;
 
-type Whom = Pick<Device, 'id' | 'shard'>;
+type DeviceRef = Pick<Device, 'id' | 'shard'>;
 
-async function past({ id, shard }: Whom, kind: string, signal: AbortSignal): Promise<LiveEvent[]> {
+async function loadHistory({ id, shard }: DeviceRef, kind: string, signal: AbortSignal): Promise<LiveEvent[]> {
   const path = '/api/v1/feeds/changes';
-  const { body } = await ask<{ parts: Part[] }>({ path }, signal);
+  const { body } = await request<{ parts: Partition[] }>({ path }, signal);
   const part = body.parts.find((part) => part.shard === shard);
   if (!part) return [];
   const found: LiveEvent[] = [];
-  let next: number | null = Math.max(part.oldest, part.end - LOOKED_AT);
+  let next: number | null = Math.max(part.oldest, part.end - SCAN_RECORDS);
   while (next !== null && next < part.end) {
-    const asked: Asked = { path: `${path}/${shard}`, query: { after: next } };
-    const { body: page } = await ask<Records>(asked, signal);
+    const apiRequest: ApiRequest = { path: `${path}/${shard}`, query: { after: next } };
+    const { body: page } = await request<Records>(apiRequest, signal);
     found.push(...page.items.map(({ event }) => event).filter((event) => event.device === id && event.kind === kind));
     if (page.next === next) break;
     next = page.next;
@@ -42,25 +42,25 @@ async function past({ id, shard }: Whom, kind: string, signal: AbortSignal): Pro
   return found;
 }
 
-/** The newest first; `undefined` until the past is known. */
-export function useChanges({ id, shard }: Whom, kind: string) {
+/** Events are ordered newest first, and are `undefined` until the history has loaded. */
+export function useChanges({ id, shard }: DeviceRef, kind: string) {
   const [events, setEvents] = useState<LiveEvent[]>();
   const [problem, setProblem] = useState<Problem>();
   useEffect(() => {
-    const over = new AbortController();
+    const controller = new AbortController();
     const add = (more: LiveEvent[]) =>
       setEvents((before = []) => {
-        // The end of the past may come again as the beginning of what is live.
+        // The live stream may repeat the last events of the history.
         const known = new Set(before.map(({ version }) => version));
         const fresh = more.filter(({ version }) => !known.has(version));
-        return [...fresh.toReversed(), ...before].slice(0, KEPT);
+        return [...fresh.toReversed(), ...before].slice(0, EVENTS_MAX);
       });
-    past({ id, shard }, kind, over.signal)
+    loadHistory({ id, shard }, kind, controller.signal)
       .then(add)
-      .catch((error: unknown) => !over.signal.aborted && setProblem(asProblem(error)))
-      .finally(() => void follow({ devices: id, kinds: kind }, over.signal, (event) => event.kind === kind && add([event])));
+      .catch((error: unknown) => !controller.signal.aborted && setProblem(asProblem(error)))
+      .finally(() => void follow({ devices: id, kinds: kind }, controller.signal, (event) => event.kind === kind && add([event])));
     return () => {
-      over.abort();
+      controller.abort();
       setEvents(undefined);
     };
   }, [id, shard, kind]);

@@ -1,74 +1,74 @@
-/** Answers of the API as the state of a component. */
+/** React hooks for API queries and actions. */
 
 import { useCallback, useEffect, useState } from 'react';
 
-import type { Answer, Asked } from './ask';
-import { askInTime, Problem } from './ask';
+import type { ApiRequest, ApiResponse } from './client';
+import { Problem, requestWithTimeout } from './client';
 import { parseDocument } from './json';
 
 interface State<T> {
   body?: T;
   etag?: string;
-  /** Why the last try failed; what was told before stays. */
+  /** The error of the last attempt. The previous result is retained. */
   problem?: Problem;
   isLoading: boolean;
-  /** When `body` came, in milliseconds since 1970. */
+  /** When `body` was received, as Unix time in milliseconds. */
   at: number;
 }
 
-export interface Told<T> extends State<T> {
-  again: () => void;
+export interface QueryResult<T> extends State<T> {
+  refresh: () => void;
 }
 
-const SETTLED_MS = 400;
+const DEBOUNCE_MS = 400;
 
 export const asProblem = (error: unknown): Problem =>
   error instanceof Problem ? error : new Problem(0, 'fault', error instanceof Error ? error.message : String(error));
 
-/** Asks now, and again every so many milliseconds while somebody looks. `null`: nothing is asked. */
-export function useAsk<T>(asked: Asked | null, every?: number): Told<T> {
-  return usePoll<T>(asked && JSON.stringify(asked), fetchSerialized, every);
+/** Sends the request, then polls every `every` milliseconds while the tab is visible. `null` disables the query. */
+export function useQuery<T>(apiRequest: ApiRequest | null, every?: number): QueryResult<T> {
+  return usePoll<T>(apiRequest && JSON.stringify(apiRequest), fetchSerialized, every);
 }
 
-const fetchSerialized = <T>(signal: AbortSignal, key: string) => askInTime<T>(parseDocument(key) as unknown as Asked, signal);
+const fetchSerialized = <T>(signal: AbortSignal, key: string) => requestWithTimeout<T>(parseDocument(key) as unknown as ApiRequest, signal);
 
-/** As `useAsk`, for any stable `load`. The result of one key is never returned for another. */
-export function usePoll<T>(key: string | null, load: (signal: AbortSignal, key: string) => Promise<Answer<T>>, every?: number): Told<T> {
+/** Like `useQuery`, for any stable `load`. The result of one key is never returned for another. */
+export function usePoll<T>(key: string | null, load: (signal: AbortSignal, key: string) => Promise<ApiResponse<T>>, every?: number): QueryResult<T> {
   const [state, setState] = useState<State<T> & { key: string }>();
-  const [turn, setTurn] = useState(0);
+  const [generation, setGeneration] = useState(0);
   useEffect(() => {
     if (key === null) return;
-    const over = new AbortController();
+    const controller = new AbortController();
     let timer: ReturnType<typeof setTimeout> | undefined;
-    /** A question was due while nobody looked. */
-    let isOwed = false;
-    const look = async () => {
-      isOwed = document.hidden;
-      if (isOwed) return;
+    /** A poll was skipped while the tab was hidden. */
+    let isPollDue = false;
+    const poll = async () => {
+      isPollDue = document.hidden;
+      if (isPollDue) return;
       try {
-        const answer = await load(over.signal, key);
-        if (!over.signal.aborted) setState({ ...answer, key, isLoading: false, at: Date.now() });
+        const answer = await load(controller.signal, key);
+        if (!controller.signal.aborted) setState({ ...answer, key, isLoading: false, at: Date.now() });
       } catch (error) {
         const problem = asProblem(error);
         // The previous result stays visible, unless the resource is gone.
         const kept = (before: typeof state) => (before?.key === key && problem.status !== 404 ? before : { key, at: 0 });
-        if (!over.signal.aborted) setState((before) => ({ ...kept(before), problem, isLoading: false }));
+        if (!controller.signal.aborted) setState((before) => ({ ...kept(before), problem, isLoading: false }));
       }
-      if (every !== undefined && !over.signal.aborted) timer = setTimeout(() => void look(), every);
+      if (every !== undefined && !controller.signal.aborted) timer = setTimeout(() => void poll(), every);
     };
-    void look();
-    const shown = () => {
-      if (isOwed) void look();
+    void poll();
+    const onVisibilityChange = () => {
+      if (isPollDue) void poll();
     };
-    document.addEventListener('visibilitychange', shown);
+    document.addEventListener('visibilitychange', onVisibilityChange);
     return () => {
-      over.abort();
+      controller.abort();
       clearTimeout(timer);
-      document.removeEventListener('visibilitychange', shown);
+      document.removeEventListener('visibilitychange', onVisibilityChange);
     };
-  }, [key, load, every, turn]);
-  const again = useCallback(() => setTurn((turn) => turn + 1), []);
-  return { ...(state?.key === key ? state : { isLoading: key !== null, at: 0 }), again };
+  }, [key, load, every, generation]);
+  const refresh = useCallback(() => setGeneration((generation) => generation + 1), []);
+  return { ...(state?.key === key ? state : { isLoading: key !== null, at: 0 }), refresh };
 }
 
 export type Draft = [text: string, setText: (text: string) => void];
@@ -80,23 +80,23 @@ export function useDraft(value: string): Draft {
   return [draft.text, (text) => setDraft({ value, text })];
 }
 
-/** What is typed, once nothing more has come for a moment: each question costs the cluster something. */
-export function useSettled(text: string): string {
-  const [settled, setSettled] = useState(text);
+/** Debounces text input, to avoid a query on every keystroke. */
+export function useDebounced(text: string): string {
+  const [debounced, setSettled] = useState(text);
   useEffect(() => {
-    const timer = setTimeout(() => setSettled(text), SETTLED_MS);
+    const timer = setTimeout(() => setSettled(text), DEBOUNCE_MS);
     return () => clearTimeout(timer);
   }, [text]);
-  return settled;
+  return debounced;
 }
 
-/** Something that is done once somebody wants it, and how it went. */
-export function useDo<A extends unknown[]>(work: (...args: A) => Promise<unknown>) {
+/** Runs a user-triggered action and tracks its progress and error. */
+export function useAction<A extends unknown[]>(action: (...args: A) => Promise<unknown>) {
   const [state, setState] = useState<{ isBusy: boolean; problem?: Problem }>({ isBusy: false });
   const run = async (...args: A): Promise<boolean> => {
     setState({ isBusy: true });
     try {
-      await work(...args);
+      await action(...args);
       setState({ isBusy: false });
       return true;
     } catch (error) {
@@ -104,5 +104,5 @@ export function useDo<A extends unknown[]>(work: (...args: A) => Promise<unknown
       return false;
     }
   };
-  return { ...state, run, forget: () => setState({ isBusy: false }) };
+  return { ...state, run, reset: () => setState({ isBusy: false }) };
 }

@@ -70,10 +70,10 @@ export function isEqual(a: Json | undefined, b: Json | undefined): boolean {
   return Object.keys({ ...a, ...b }).every((name) => isEqual(a[name], b[name]));
 }
 
-/** The server refuses numbers beyond 64 bits in jobs and rules, unlike in twins. Throws if `value` has one. */
-export function refuseRounded(value: unknown): void {
+/** The server rejects numbers beyond 64 bits in jobs and rules, unlike in twins. Throws if `value` has one. */
+export function rejectRounded(value: unknown): void {
   if (!JSON.isRawJSON(value)) {
-    if (typeof value === 'object' && value !== null) Object.values(value).forEach(refuseRounded);
+    if (typeof value === 'object' && value !== null) Object.values(value).forEach(rejectRounded);
     return;
   }
   const text = value.rawJSON;

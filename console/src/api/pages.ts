@@ -1,25 +1,25 @@
-/** Lists that come page by page. */
+/** Cursor pagination. */
 
 import { useCallback, useEffect, useRef, useState } from 'react';
 
-import type { Asked } from './ask';
-import { askInTime, Problem } from './ask';
+import type { ApiRequest } from './client';
+import { Problem, requestWithTimeout } from './client';
 import { asProblem } from './hooks';
 import type { Page } from './types';
 
-/** A page may be short, or empty, although more follow: so many are asked for before somebody has to say `more`. */
+/** A page can be empty although more follow. Up to this many pages are fetched automatically to find rows. */
 const EMPTY_MAX = 20;
-/** Rows kept. */
+/** Maximum number of rows held in memory. */
 const ROWS_MAX = 20_000;
-const FULL = new Problem(0, 'full', 'These are the first 20,000. Narrow the question to see others.');
+const FULL = new Problem(0, 'full', 'Showing the first 20,000 rows. Narrow the filter to see the rest.');
 
 export interface Pages<T> {
   rows: T[];
   problem: Problem | undefined;
   isLoading: boolean;
-  /** There may be more. */
+  /** Loads the next page; `undefined` if there is none. */
   more: (() => void) | undefined;
-  again: () => void;
+  refresh: () => void;
 }
 
 interface State<T> {
@@ -29,67 +29,67 @@ interface State<T> {
   next: string | null;
   problem?: Problem;
   isLoading: boolean;
-  /** There are rows of a second page. */
-  isLong?: boolean;
+  /** More than one page has been loaded. */
+  hasSeveralPages?: boolean;
 }
 
-/** All rows so far, from the first page on; asked again every so many milliseconds until somebody wants more than that page. */
-export function usePages<T>(asked: Asked, every?: number): Pages<T> {
-  const key = JSON.stringify(asked);
+/** All rows loaded so far. Polls every `every` milliseconds until the user loads a second page. */
+export function usePages<T>(apiRequest: ApiRequest, every?: number): Pages<T> {
+  const key = JSON.stringify(apiRequest);
   const [state, setState] = useState<State<T>>({ key, rows: [], next: null, isLoading: true });
   if (state.key !== key) setState({ key, rows: [], next: null, isLoading: true });
-  const [turn, setTurn] = useState(0);
-  const over = useRef(new AbortController());
-  const isAsking = useRef(false);
+  const [generation, setGeneration] = useState(0);
+  const controller = useRef(new AbortController());
+  const isFetching = useRef(false);
 
   const load = useCallback(
-    async (rows: T[], cursor: string | null, isUnnoticed = false) => {
-      const { signal } = over.current;
-      const asked = JSON.parse(key) as Asked;
-      isAsking.current = true;
-      if (!isUnnoticed) setState((before) => ({ ...before, problem: undefined, isLoading: true }));
+    async (rows: T[], cursor: string | null, isBackground = false) => {
+      const { signal } = controller.current;
+      const apiRequest = JSON.parse(key) as ApiRequest;
+      isFetching.current = true;
+      if (!isBackground) setState((before) => ({ ...before, problem: undefined, isLoading: true }));
       try {
         let next = cursor;
         let found: T[] = [];
         for (let tries = 0; tries < EMPTY_MAX && found.length === 0; tries += 1) {
-          const { body } = await askInTime<Page<T>>({ ...asked, query: { ...asked.query, cursor: next } }, signal);
+          const { body } = await requestWithTimeout<Page<T>>({ ...apiRequest, query: { ...apiRequest.query, cursor: next } }, signal);
           [found, next] = [body.items, body.next ?? null];
           if (next === null) break;
         }
-        if (!signal.aborted) setState({ key, rows: [...rows, ...found], next, isLoading: false, isLong: rows.length > 0 });
+        if (!signal.aborted) setState({ key, rows: [...rows, ...found], next, isLoading: false, hasSeveralPages: rows.length > 0 });
       } catch (error) {
         if (!signal.aborted) setState((before) => ({ ...before, problem: asProblem(error), isLoading: false }));
       } finally {
-        if (!signal.aborted) isAsking.current = false;
+        if (!signal.aborted) isFetching.current = false;
       }
     },
     [key],
   );
 
   useEffect(() => {
-    over.current = new AbortController();
+    controller.current = new AbortController();
     void load([], null);
-    const { current } = over;
+    const { current } = controller;
     return () => current.abort();
-  }, [load, turn]);
+  }, [load, generation]);
 
   useEffect(() => {
-    if (every === undefined || state.isLong) return;
+    if (every === undefined || state.hasSeveralPages) return;
     const timer = setInterval(() => {
-      if (!document.hidden && !isAsking.current) void load([], null, true);
+      if (!document.hidden && !isFetching.current) void load([], null, true);
     }, every);
     return () => clearInterval(timer);
-  }, [load, every, state.isLong]);
+  }, [load, every, state.hasSeveralPages]);
 
   const isFull = state.next !== null && state.rows.length >= ROWS_MAX;
   const more = () => {
-    if (!isAsking.current) void load(state.rows, state.next);
+    if (!isFetching.current) void load(state.rows, state.next);
   };
   return {
     rows: state.rows,
     problem: state.problem ?? (isFull ? FULL : undefined),
     isLoading: state.isLoading,
     more: state.next !== null && !isFull ? more : undefined,
-    again: useCallback(() => setTurn((turn) => turn + 1), []),
+    refresh: useCallback(() => setGeneration((generation) => generation + 1), []),
   };
 }

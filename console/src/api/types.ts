@@ -1,4 +1,4 @@
-/** What the API answers, as far as the console shows it. `/openapi.json` has everything. */
+/** The API response fields that the console uses. See `/openapi.json` for the complete schemas. */
 
 /** A number that keeps its source text; see `json.ts`. */
 export interface RawNumber {
@@ -18,20 +18,20 @@ export interface Session {
   name: string;
   role: string | null;
   permissions: string[];
-  /** The only one that the token is good for. */
+  /** Set if the token is restricted to one tenant. */
   tenant: string | null;
   version: string;
   until: string | null;
 }
 
-export interface Worry {
+export interface HealthIssue {
   serious: boolean;
   what: string;
   advice: string;
   since?: string | null;
 }
 
-export interface Unfit {
+export interface UnhealthyCondition {
   reason: string;
   detail?: string;
   may_lead?: boolean;
@@ -49,7 +49,7 @@ export interface Node {
   replicas: number;
   ready: boolean;
   fault: string | null;
-  unfit: Unfit[];
+  unfit: UnhealthyCondition[];
 }
 
 export interface Shard {
@@ -76,7 +76,7 @@ export interface Cluster {
   answered_by: number;
   replication: number;
   healthy: boolean;
-  worries: Worry[];
+  health_issues: HealthIssue[];
   nodes: Node[];
   shards: Shard[];
   catalog: Shard;
@@ -227,20 +227,20 @@ export interface Rule {
   raise?: string;
   silent?: string;
   mode?: string;
-  watch?: { open_alarms: number; late_messages: number; set_aside_on: number[]; unevaluated?: Unevaluated[] };
+  watch?: { open_alarms: number; late_messages: number; set_aside_on: number[]; unevaluated?: UnevaluatedReadings[] };
   [key: string]: unknown;
 }
 
 /** Readings that a rule could not evaluate for one reason, with an example. */
-export interface Unevaluated {
+export interface UnevaluatedReadings {
   reason: string;
   count: number;
   device: string;
   detail: string;
 }
 
-export interface Trial {
-  unevaluated?: Unevaluated[];
+export interface RuleTestResult {
+  unevaluated?: UnevaluatedReadings[];
   alarms: number;
   devices: number;
   messages: number;
@@ -274,7 +274,7 @@ export interface Job {
   waves: { share: number; min: number; rate_per_min: number | null; opened_at: string | null }[];
 }
 
-export interface Share {
+export interface JobExecution {
   device: string;
   state: string;
   why: string;
@@ -421,7 +421,7 @@ export interface DrillRun {
   started_at: string;
   state: 'running' | 'stopping' | 'stopped' | 'ended';
   verdict: string | null;
-  /** Told of one run, not in lists. */
+  /** Returned for a single run, omitted in lists. */
   lines?: string[];
   result?: Report | null;
 }
@@ -456,7 +456,7 @@ export interface Report {
 export interface LiveEvent {
   kind: string;
   device?: string;
-  /** Of the device, behind the event. */
+  /** The device's version after the event. */
   version?: number;
   section?: Section;
   section_version?: number;

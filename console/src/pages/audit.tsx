@@ -1,71 +1,71 @@
-/** Who changed what, and who was refused. */
+/** The audit log: changes, sensitive reads and denied requests. */
 
-import type { Query } from '../api/ask';
-import { word } from '../api/ask';
-import { useAsk } from '../api/hooks';
+import type { Query } from '../api/client';
+import { shellQuote } from '../api/client';
+import { useQuery } from '../api/hooks';
 import type { AuditRecord, Page } from '../api/types';
-import { moment } from '../format';
-import { useWord } from '../route';
-import { Choice, Empty, Names, Trouble, View } from '../ui/basics';
+import { dateTime } from '../format';
+import { useQueryParam } from '../route';
+import { Empty, ErrorMessage, Select, TextFilter, View } from '../ui/basics';
 import { Table } from '../ui/table';
 
-const SPANS = [
-  ['-5m', '5 minutes'],
-  ['-1h', 'hour'],
-  ['-24h', 'day'],
-  ['-7d', 'week'],
-  ['-30d', '30 days'],
+const TIME_RANGES = [
+  ['-5m', 'last 5 minutes'],
+  ['-1h', 'last hour'],
+  ['-24h', 'last 24 hours'],
+  ['-7d', 'last 7 days'],
+  ['-30d', 'last 30 days'],
 ] as const;
 const KINDS = [
   ['', 'all'],
   ['changed', 'changes'],
-  ['read', 'secrets seen, devices called'],
-  ['refused', 'refusals'],
+  ['read', 'secret reads and method calls'],
+  ['refused', 'denied requests'],
 ] as const;
 const RECORDS_MAX = 500;
 
 const who = ({ who, name }: AuditRecord) => (name ? `${name} (${who})` : who);
 
 export function Audit() {
-  const [since, setSince] = useWord('since', '-24h');
-  const [kind, setKind] = useWord('kind');
-  const [device, setDevice] = useWord('device');
+  const [since, setSince] = useQueryParam('since', '-24h');
+  const [kind, setKind] = useQueryParam('kind');
+  const [device, setDevice] = useQueryParam('device');
   const query = { since, kind, device };
-  const command = ['holdfast audit list', `--since ${since.slice(1)}`, kind && `--kind ${kind}`, device && `--device ${word(device)}`];
+  const command = ['holdfast audit list', `--since ${since.slice(1)}`, kind && `--kind ${kind}`, device && `--device ${shellQuote(device)}`];
   return (
-    <View title="Audit" asked={{ path: '/api/v1/audit', query }} command={command.filter(Boolean).join(' ')}>
+    <View title="Audit" apiRequest={{ path: '/api/v1/audit', query }} command={command.filter(Boolean).join(' ')}>
       <p className="bar">
-        <Choice label="The last" value={since} among={SPANS} set={setSince} />
-        <Choice label="Show" value={kind} among={KINDS} set={setKind} />
-        <Names label="Device" value={device} set={setDevice} />
+        <Select label="Time range" value={since} options={TIME_RANGES} set={setSince} />
+        <Select label="Type" value={kind} options={KINDS} set={setKind} />
+        <TextFilter label="Device" value={device} set={setDevice} />
       </p>
       <AuditTable query={query} />
     </View>
   );
 }
 
-/** The newest first; the API tells the oldest first, so that this is one page of it. */
+/** Shows one page of records, newest first. The API returns them oldest first. */
 export function AuditTable({ query }: { query: Query }) {
-  const asked = { path: '/api/v1/audit', query: { since: '-30d', limit: RECORDS_MAX, ...query } };
-  const { body, problem } = useAsk<Page<AuditRecord>>(asked);
+  const apiRequest = { path: '/api/v1/audit', query: { since: '-30d', limit: RECORDS_MAX, ...query } };
+  const { body, problem } = useQuery<Page<AuditRecord>>(apiRequest);
   const rows = (body?.items ?? []).toReversed();
   return (
     <>
-      <Trouble problem={problem} />
-      {body?.next && <Empty>There are more than {RECORDS_MAX} records, of which these are the oldest: choose a shorter time.</Empty>}
+      <ErrorMessage problem={problem} />
+      {body?.next && <Empty>Showing only the oldest {RECORDS_MAX} records. Select a shorter time range to see newer ones.</Empty>}
       {body && (
         <Table
           label="Audit records"
           rows={rows}
           id={({ chain, seq }) => `${chain} ${seq}`}
-          empty="Nothing is recorded."
+          empty="No audit records."
           columns={[
-            { title: 'When', cell: ({ at }) => moment(at) },
-            { title: 'Who', cell: who },
-            { title: 'What', cell: ({ kind, what, count }) => `${kind}: ${what}${count > 1 ? ` (${count} times)` : ''}` },
+            { title: 'Time', cell: ({ at }) => dateTime(at) },
+            { title: 'Actor', cell: who },
+            { title: 'Operation', cell: ({ kind, what, count }) => `${kind}: ${what}${count > 1 ? ` (${count} times)` : ''}` },
             { title: 'Target', cell: ({ object }) => object },
             { title: 'Change', cell: ({ after }) => after && <code>{JSON.stringify(after)}</code> },
-            { title: 'From', cell: ({ from }) => from },
+            { title: 'Source', cell: ({ from }) => from },
           ]}
         />
       )}

@@ -1,47 +1,47 @@
-/** Nodes by zone, who leads what, and what is on its way elsewhere. */
+/** Cluster status: nodes by zone, shard leaders and replica moves. */
 
-import { ask } from '../api/ask';
-import { useAsk } from '../api/hooks';
-import type { Cluster as Known, Node, NodeHistory, Shard } from '../api/types';
+import { request } from '../api/client';
+import { useQuery } from '../api/hooks';
+import type { Cluster as ClusterStatus, Node, NodeHistory, Shard } from '../api/types';
 import { consoles } from '../consoles';
 import { count, plural, span } from '../format';
-import { useMay } from '../session';
+import { usePermissions } from '../session';
 import type { Tone } from '../ui/basics';
 import { Action, Badge, Code, Empty, Panel, View } from '../ui/basics';
 import { Table } from '../ui/table';
 
-const OFTEN_MS = 2_000;
+const POLL_MS = 2_000;
 const HISTORY_MS = 10_000;
 
 const TONES: Record<string, Tone> = { up: 'good', draining: 'warn', drained: 'warn', joining: 'busy', leaving: 'busy', rebuilding: 'busy' };
 
 export function Cluster() {
-  const asked = { path: '/api/v1/cluster' };
-  const { body, problem, again } = useAsk<Known>(asked, OFTEN_MS);
-  const history = useAsk<{ nodes: NodeHistory[] }>({ path: '/api/v1/cluster/history' }, HISTORY_MS);
+  const apiRequest = { path: '/api/v1/cluster' };
+  const { body, problem, refresh } = useQuery<ClusterStatus>(apiRequest, POLL_MS);
+  const history = useQuery<{ nodes: NodeHistory[] }>({ path: '/api/v1/cluster/history' }, HISTORY_MS);
   const connections = (id: number) => history.body?.nodes.find((node) => node.id === id)?.connections.at(-1);
   const zones = Map.groupBy(body?.nodes ?? [], ({ zone }) => zone);
   return (
-    <View title="Cluster" asked={asked} command="holdfast cluster status" problem={problem}>
+    <View title="Cluster" apiRequest={apiRequest} command="holdfast status" problem={problem}>
       {body && (
         <>
-          {body.worries.map((worry) => (
-            <p key={worry.what} className={worry.serious ? 'trouble' : undefined}>
-              <Badge tone={worry.serious ? 'bad' : 'warn'}>{worry.what}</Badge> <Code text={worry.advice} />
+          {body.health_issues.map((issue) => (
+            <p key={issue.what} className={issue.serious ? 'error' : undefined}>
+              <Badge tone={issue.serious ? 'bad' : 'warn'}>{issue.what}</Badge> <Code text={issue.advice} />
             </p>
           ))}
           <Moves cluster={body} />
           <div className="columns">
             {[...zones].map(([zone, nodes]) => (
-              <Panel key={zone} title={zone || 'Without a zone'}>
+              <Panel key={zone} title={zone || 'No zone'}>
                 {nodes.map((node) => (
-                  <NodeCard key={node.id} node={node} cluster={body} connections={connections(node.id)} again={again} />
+                  <NodeCard key={node.id} node={node} cluster={body} connections={connections(node.id)} refresh={refresh} />
                 ))}
               </Panel>
             ))}
           </div>
           <Panel title={`${body.shards.length} shards, ${plural(body.replication, 'replica')} each`}>
-            <Matrix cluster={body} />
+            <ShardTable cluster={body} />
           </Panel>
         </>
       )}
@@ -51,48 +51,48 @@ export function Cluster() {
 
 interface NodeCardProps {
   node: Node;
-  cluster: Known;
+  cluster: ClusterStatus;
   /** At the node's last sample. */
   connections: number | undefined;
-  again: () => void;
+  refresh: () => void;
 }
 
-function NodeCard({ node, cluster, connections, again }: NodeCardProps) {
+function NodeCard({ node, cluster, connections, refresh }: NodeCardProps) {
   const devices = connections === undefined ? 'an unknown number of devices' : `about ${plural(connections, 'connected device')}`;
-  const isAsked = node.id === cluster.answered_by;
+  const isServingPage = node.id === cluster.answered_by;
   const origin = consoles(cluster).find(({ id }) => id === node.id)?.origin;
-  const may = useMay();
+  const can = usePermissions();
   const isDraining = node.state.startsWith('drain');
-  const set = (what: string) => ask({ method: 'POST', path: `/api/v1/cluster/nodes/${node.id}/${what}` }).then(again);
+  const set = (what: string) => request({ method: 'POST', path: `/api/v1/cluster/nodes/${node.id}/${what}` }).then(refresh);
   return (
     <div className="node">
       <h3>
         Node {node.id} <Badge tone={TONES[node.state] ?? 'bad'}>{node.state}</Badge>
       </h3>
       <p className="dim">
-        leads {node.leads} of {plural(node.replicas, 'replica')}, {node.version}
-        {isAsked ? ', sends you this page' : ''}
+        Leader for {node.leads} of {plural(node.replicas, 'replica')}, {node.version}
+        {isServingPage ? ', serving this page' : ''}
         <br />
-        {origin ? <a href={`${origin}/${location.hash}`}>{new URL(origin).host}</a> : node.http}, devices at {node.mqtt}
+        {origin ? <a href={`${origin}/${location.hash}`}>{new URL(origin).host}</a> : node.http}, MQTT at {node.mqtt}
       </p>
-      {node.fault && <p className="trouble">{node.fault}</p>}
+      {node.fault && <p className="error">{node.fault}</p>}
       {node.unfit.map((unfit) => (
         <p key={unfit.reason}>
           <Badge tone="warn">{unfit.reason}</Badge> {unfit.detail}
         </p>
       ))}
-      {may('cluster:write') &&
+      {can('cluster:write') &&
         (isDraining ? (
-          <Action work={() => set('undrain')}>
-            Undrain<span className="unseen"> node {node.id}</span>
+          <Action action={() => set('undrain')}>
+            Undrain<span className="visually-hidden"> node {node.id}</span>
           </Action>
         ) : (
           node.state === 'up' && (
             <Action
-              work={() => set('drain')}
-              sure={`Node ${node.id} hands the ${plural(node.leads, 'shard')} that it leads and ${devices} to the other nodes. Undrain reverses this.`}
+              action={() => set('drain')}
+              confirmText={`Draining node ${node.id} transfers the leadership of ${plural(node.leads, 'shard')} and moves ${devices} to the other nodes. Use Undrain to return it to service.`}
             >
-              Drain<span className="unseen"> node {node.id}</span>
+              Drain<span className="visually-hidden"> node {node.id}</span>
             </Action>
           )
         ))}
@@ -100,7 +100,7 @@ function NodeCard({ node, cluster, connections, again }: NodeCardProps) {
   );
 }
 
-function Moves({ cluster: { rebalance, moves } }: { cluster: Known }) {
+function Moves({ cluster: { rebalance, moves } }: { cluster: ClusterStatus }) {
   if (moves.length === 0) return null;
   const { replicas_done = 0, replicas_total = moves.length, seconds_left = null } = rebalance ?? {};
   return (
@@ -114,8 +114,8 @@ function Moves({ cluster: { rebalance, moves } }: { cluster: Known }) {
   );
 }
 
-function Matrix({ cluster: { shards, nodes, catalog } }: { cluster: Known }) {
-  if (shards.length === 0) return <Empty>This node knows of no shard.</Empty>;
+function ShardTable({ cluster: { shards, nodes, catalog } }: { cluster: ClusterStatus }) {
+  if (shards.length === 0) return <Empty>This node has no shard information.</Empty>;
   const rows = [...shards.map((shard) => ({ ...shard, name: String(shard.id) })), { ...catalog, name: 'catalog' }];
   return (
     <Table
@@ -125,17 +125,17 @@ function Matrix({ cluster: { shards, nodes, catalog } }: { cluster: Known }) {
       empty=""
       columns={[
         { title: 'Shard', cell: ({ name }) => name },
-        ...nodes.map((node) => ({ title: `Node ${node.id}`, cell: (shard: Shard) => place(shard, node.id) })),
-        { title: 'Term', cell: ({ term }) => count(term), isFigure: true },
-        { title: 'Entries', cell: ({ applied }) => count(applied), isFigure: true },
+        ...nodes.map((node) => ({ title: `Node ${node.id}`, cell: (shard: Shard) => replicaRole(shard, node.id) })),
+        { title: 'Term', cell: ({ term }) => count(term), isNumeric: true },
+        { title: 'Applied index', cell: ({ applied }) => count(applied), isNumeric: true },
       ]}
     />
   );
 }
 
-function place({ leader, voters, learners, lag }: Shard, node: number) {
+function replicaRole({ leader, voters, learners, lag }: Shard, node: number) {
   const behind = lag.find(([id]) => id === node)?.[1] ?? 0;
-  const note = behind > 0 ? `, ${count(behind)} behind` : '';
+  const note = behind > 0 ? `, lag ${count(behind)}` : '';
   if (leader === node) return <strong>leader</strong>;
   if (voters.includes(node)) return `follower${note}`;
   if (learners.includes(node)) return `learner${note}`;

@@ -2,11 +2,11 @@
 
 import { useState } from 'react';
 
-import { ask } from '../api/ask';
-import { useAsk } from '../api/hooks';
+import { request } from '../api/client';
+import { useQuery } from '../api/hooks';
 import type { Destination, DestinationFailures, DestinationTest } from '../api/types';
-import { useMay } from '../session';
-import { Action, Badge, Panel, Trouble } from '../ui/basics';
+import { usePermissions } from '../session';
+import { Action, Badge, ErrorMessage, Panel } from '../ui/basics';
 import { Table } from '../ui/table';
 
 const PATH = '/api/v1/destinations';
@@ -21,14 +21,14 @@ export interface DestinationHealth {
 
 /** The destinations of all tenants if the token may read the cluster; otherwise those of its own tenant. */
 export function useDestinationHealth(every: number): DestinationHealth {
-  const seesCluster = useMay()('cluster:read');
-  const all = useAsk<DestinationFailures>(seesCluster ? { path: '/api/v1/cluster/destination-failures' } : null, every);
-  const own = useAsk<{ items: Destination[] }>(seesCluster ? null : { path: PATH }, every);
+  const canReadCluster = usePermissions()('cluster:read');
+  const all = useQuery<DestinationFailures>(canReadCluster ? { path: '/api/v1/cluster/destination-failures' } : null, every);
+  const own = useQuery<{ items: Destination[] }>(canReadCluster ? null : { path: PATH }, every);
   const errors = new Map<string, string>();
   for (const { tenant, destination, error } of all.body?.items ?? []) errors.set(`${destination} (tenant ${tenant})`, error);
   const listed = own.body?.items ?? [];
   for (const { name, state, last_error } of listed) if (state === 'failing') errors.set(name, last_error ?? '');
-  const { problem, isLoading } = seesCluster ? all : own;
+  const { problem, isLoading } = canReadCluster ? all : own;
   return {
     failing: [...errors].map(([name, error]) => ({ name, error })),
     isUnknown: !!problem || all.body?.complete === false || listed.some(({ state }) => state === 'unknown'),
@@ -40,12 +40,12 @@ function TestButton({ name }: { name: string }) {
   const [result, setResult] = useState('');
   const test = async () => {
     setResult('');
-    const { body } = await ask<DestinationTest>({ method: 'POST', path: `${PATH}/${encodeURIComponent(name)}/test` });
+    const { body } = await request<DestinationTest>({ method: 'POST', path: `${PATH}/${encodeURIComponent(name)}/test` });
     setResult(body.delivered ? 'Delivered.' : `Failed: ${body.error ?? 'unknown error'}`);
   };
   return (
     <>
-      <Action work={test} sure={`Send one test notification to ${name}? Its recipients will see it.`}>
+      <Action action={test} confirmText={`Send one test notification to ${name}? Its recipients will see it.`}>
         Send test
       </Action>{' '}
       <span role="status">{result}</span>
@@ -54,14 +54,14 @@ function TestButton({ name }: { name: string }) {
 }
 
 function State({ state }: Destination) {
-  if (state === 'ok') return <Badge tone="good">no failure</Badge>;
+  if (state === 'ok') return <Badge tone="good">no errors</Badge>;
   return <Badge tone={state === 'failing' ? 'bad' : 'warn'}>{state}</Badge>;
 }
 
 export function Destinations() {
-  const mayTest = useMay()('messages:write');
-  const { body, problem } = useAsk<{ items: Destination[] }>({ path: PATH }, 10_000);
-  if (!body || body.items.length === 0) return <Trouble problem={problem} />;
+  const mayTest = usePermissions()('messages:write');
+  const { body, problem } = useQuery<{ items: Destination[] }>({ path: PATH }, 10_000);
+  if (!body || body.items.length === 0) return <ErrorMessage problem={problem} />;
   return (
     <Panel title="Destinations">
       <Table
@@ -72,7 +72,7 @@ export function Destinations() {
         isProse
         columns={[
           { title: 'Name', cell: ({ name }) => name },
-          { title: 'Kind', cell: ({ kind, format }) => format ?? kind },
+          { title: 'Type', cell: ({ kind, format }) => format ?? kind },
           { title: 'State', cell: (destination) => <State {...destination} /> },
           { title: 'Last error', cell: ({ last_error }) => last_error },
           ...(mayTest ? [{ title: 'Test', cell: ({ name }: Destination) => <TestButton name={name} /> }] : []),

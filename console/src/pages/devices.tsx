@@ -1,52 +1,52 @@
-/** All devices: found by an expression, counted by what they have, chosen for a job. */
+/** The device list: filter, grouped counts and selection for a job. */
 
 import { useMemo, useState } from 'react';
 
-import type { Asked } from '../api/ask';
-import { word } from '../api/ask';
-import { useAsk, useDraft } from '../api/hooks';
+import type { ApiRequest } from '../api/client';
+import { shellQuote } from '../api/client';
+import { useDraft, useQuery } from '../api/hooks';
 import { usePages } from '../api/pages';
 import type { JsonObject } from '../api/types';
 import { count, plural, short } from '../format';
-import { joinList, to, useWord } from '../route';
-import { useMay } from '../session';
-import { Badge, Code, Empty, Names, Trouble, View } from '../ui/basics';
+import { joinList, to, useQueryParam } from '../route';
+import { usePermissions } from '../session';
+import { Badge, Code, Empty, ErrorMessage, TextFilter, View } from '../ui/basics';
 import type { Column } from '../ui/table';
 import { Table } from '../ui/table';
-import { literal, pick, Where } from '../ui/where';
+import { DeviceFilter, literal, pick } from '../ui/device-filter';
 
 type Row = JsonObject & { id: string };
 
-const ALWAYS = ['connected', 'status', 'model'];
+const DEFAULT_COLUMNS = ['connected', 'status', 'model'];
 const PAGE = 500;
-/** Devices that the address of a new job can name. */
-const NAMED_MAX = 200;
+/** Maximum number of device ids in the URL of a new job. */
+const SELECTED_MAX = 200;
 
-const NOBODY = 'No device is registered yet. `holdfast sim init` writes a fleet to try.';
+const NO_DEVICES = 'No devices are registered. `holdfast sim init` creates a scenario for a simulated fleet.';
 
 const both = (where: string, more: string) => (where ? `(${where}) AND ${more}` : more);
 
 export function Devices() {
-  const [where, setWhere] = useWord('where');
-  const [shown, setShown] = useWord('show');
-  const [by, setBy] = useWord('by');
+  const [where, setWhere] = useQueryParam('where');
+  const [shown, setShown] = useQueryParam('show');
+  const [by, setBy] = useQueryParam('by');
   const draft = useDraft(where);
-  // A selection ends with its filter: it must not hold devices that the list no longer shows.
+  // Changing the filter clears the selection, which must not contain hidden devices.
   const [selection, setSelection] = useState({ where, ids: new Set<string>() });
   if (selection.where !== where) setSelection({ where, ids: new Set() });
-  const chosen = selection.ids;
-  const may = useMay();
+  const selected = selection.ids;
+  const can = usePermissions();
   const more = shown.split(',').map((path) => path.trim());
-  const extra = more.filter((path) => path && !ALWAYS.includes(path) && path !== 'id');
-  const asked: Asked = {
+  const extra = more.filter((path) => path && !DEFAULT_COLUMNS.includes(path) && path !== 'id');
+  const apiRequest: ApiRequest = {
     path: '/api/v1/devices',
-    query: { where, select: [...ALWAYS, ...extra].join(','), limit: PAGE },
+    query: { where, select: [...DEFAULT_COLUMNS, ...extra].join(','), limit: PAGE },
   };
-  const devices = usePages<Row>(asked);
-  const command = ['holdfast device list', where && `--where ${word(where)}`, extra.length > 0 && `--select ${word(['id', ...ALWAYS, ...extra].join(','))}`];
+  const devices = usePages<Row>(apiRequest);
+  const command = ['holdfast device list', where && `--where ${shellQuote(where)}`, extra.length > 0 && `--select ${shellQuote(['id', ...DEFAULT_COLUMNS, ...extra].join(','))}`];
 
-  const choose = (id: string) => {
-    const next = new Set(chosen);
+  const toggle = (id: string) => {
+    const next = new Set(selected);
     if (!next.delete(id)) next.add(id);
     setSelection({ where, ids: next });
   };
@@ -55,8 +55,8 @@ export function Devices() {
       title: 'Device',
       cell: ({ id }) => (
         <>
-          {may('twins:write') && (
-            <input type="checkbox" aria-label={`Choose ${id}`} checked={chosen.has(id)} onChange={() => choose(id)} />
+          {can('twins:write') && (
+            <input type="checkbox" aria-label={`Select ${id}`} checked={selected.has(id)} onChange={() => toggle(id)} />
           )}{' '}
           <a href={to(['devices', id])}>{id}</a>
         </>
@@ -71,14 +71,14 @@ export function Devices() {
     ...extra.map((path) => ({ title: path, cell: (row: Row) => short(pick(row, path)) })),
   ];
   return (
-    <View title="Devices" asked={asked} command={command.filter(Boolean).join(' ')}>
-      <Where key={where} value={where} set={setWhere} draft={draft} />
+    <View title="Devices" apiRequest={apiRequest} command={command.filter(Boolean).join(' ')}>
+      <DeviceFilter key={where} value={where} set={setWhere} draft={draft} />
       <div className="bar">
-        <Names label="Show" hint="tags.site, reported.fw" value={shown} set={setShown} />
-        <Names label="Count by" hint="tags.site" value={by} set={setBy} />
+        <TextFilter label="Columns" hint="tags.site, reported.fw" value={shown} set={setShown} />
+        <TextFilter label="Count by" hint="tags.site" value={by} set={setBy} />
       </div>
-      <Counts where={where} by={by} set={setWhere} chosen={chosen} isApplied={draft[0].trim() === where.trim()} isDue={!devices.isLoading} />
-      <Trouble problem={devices.problem} />
+      <Counts where={where} by={by} set={setWhere} selected={selected} isApplied={draft[0].trim() === where.trim()} isDue={!devices.isLoading} />
+      <ErrorMessage problem={devices.problem} />
       {(devices.rows.length > 0 || !(devices.isLoading || devices.problem)) && (
         <Table
           label="Devices"
@@ -86,14 +86,14 @@ export function Devices() {
           rows={devices.rows}
           id={({ id }) => id}
           more={devices.more}
-          empty={<Code text={where ? 'No device matches.' : NOBODY} />}
+          empty={<Code text={where ? 'No devices match the filter.' : NO_DEVICES} />}
         />
       )}
     </View>
   );
 }
 
-interface Counted {
+interface CountResult {
   count: number;
   others?: number;
   groups?: (JsonObject & { count: number })[];
@@ -103,36 +103,36 @@ interface CountsProps {
   where: string;
   by: string;
   set: (where: string) => void;
-  chosen: ReadonlySet<string>;
+  selected: ReadonlySet<string>;
   /** False while the filter field holds other text than `where`. */
   isApplied: boolean;
-  /** A count reads every device, and the first rows would wait behind it. */
+  /** The count scans every device, so it starts only after the first rows have loaded. */
   isDue: boolean;
 }
 
-function Counts({ where, by, set, chosen, isApplied, isDue }: CountsProps) {
-  const [hasBegun, setBegun] = useState(false);
-  if (isDue && !hasBegun) setBegun(true);
-  const may = useMay();
+function Counts({ where, by, set, selected, isApplied, isDue }: CountsProps) {
+  const [hasStarted, setStarted] = useState(false);
+  if (isDue && !hasStarted) setStarted(true);
+  const can = usePermissions();
   const body = { ...(where && { where }), ...(by ? { by: [by] } : { count: true }) };
-  const counted = useAsk<Counted>(hasBegun ? { method: 'POST', path: '/api/v1/query', body } : null);
+  const counted = useQuery<CountResult>(hasStarted ? { method: 'POST', path: '/api/v1/query', body } : null);
   const groups = useMemo(
     () => [...(counted.body?.groups ?? [])].sort((a, b) => b.count - a.count),
     [counted.body],
   );
   const most = groups[0]?.count ?? 1;
-  if (counted.problem) return by ? <Trouble problem={counted.problem} /> : null;
+  if (counted.problem) return by ? <ErrorMessage problem={counted.problem} /> : null;
   if (!counted.body) return <p className="bar count dim">Counting …</p>;
   const all = counted.body.count;
-  const some = chosen.size > 0 ? { devices: joinList(chosen) } : { where: where || 'TRUE' };
+  const some = selected.size > 0 ? { devices: joinList(selected) } : { where: where || 'TRUE' };
   return (
     <>
       <p className="bar count">
         <strong>{plural(all, 'device')}</strong>
-        {chosen.size > NAMED_MAX && <>More than {NAMED_MAX} are chosen: for a job, find them by an expression.</>}
-        {may('twins:write') && isApplied && all > 0 && chosen.size <= NAMED_MAX && (
+        {selected.size > SELECTED_MAX && <>To run a job on more than {SELECTED_MAX} devices, use a filter instead of a selection.</>}
+        {can('twins:write') && isApplied && all > 0 && selected.size <= SELECTED_MAX && (
           <a className="button" href={to(['jobs', 'new'], some)}>
-            {chosen.size > 0 ? `Job for the ${count(chosen.size)} chosen` : 'Job for all of them'}
+            {selected.size > 0 ? `New job for ${count(selected.size)} selected` : 'New job for all matching'}
           </a>
         )}
       </p>
@@ -144,7 +144,7 @@ function Counts({ where, by, set, chosen, isApplied, isDue }: CountsProps) {
             return (
               <li key={literal(value)}>
                 <button type="button" className="quiet" onClick={() => set(both(where, condition))}>
-                  {value === null ? 'without' : short(value)}
+                  {value === null ? '(not set)' : short(value)}
                 </button>
                 <meter min={0} max={most} value={group.count} aria-hidden="true" />
                 <span>{count(group.count)}</span>

@@ -2,9 +2,9 @@
 
 import { useMemo } from 'react';
 
-import { useAsk } from '../api/hooks';
+import { useQuery } from '../api/hooks';
 import type { NodeHistory } from '../api/types';
-import { moment } from '../format';
+import { dateTime } from '../format';
 import { Empty } from '../ui/basics';
 import { Chart } from '../ui/chart';
 
@@ -41,17 +41,17 @@ function aggregate(nodes: NodeHistory[]) {
   return {
     at,
     connected: [line('connected', 'connections', sum)],
-    messages: [line('stored', 'messages_per_sec', sum), line('refused', 'refused_per_sec', sum)],
+    messages: [line('stored', 'messages_per_sec', sum), line('rejected', 'refused_per_sec', sum)],
     latency: [line('p99', 'commit_p99_ms', max)],
   };
 }
 
 export function History() {
-  const { body, problem } = useAsk<{ nodes: NodeHistory[] }>({ path: '/api/v1/cluster/history' }, STEP_MS);
+  const { body, problem } = useQuery<{ nodes: NodeHistory[] }>({ path: '/api/v1/cluster/history' }, STEP_MS);
   const { at, connected, messages, latency } = useMemo(() => aggregate(body?.nodes ?? []), [body]);
   const unreachable = body?.nodes.filter(({ reachable }) => !reachable) ?? [];
   return (
-    <section aria-label="The last hour">
+    <section aria-label="Last hour">
       <div className="charts">
         <Chart title="Devices" unit="devices" at={at} lines={connected} />
         <Chart title="Messages" unit="per second" at={at} lines={messages} />
@@ -60,7 +60,7 @@ export function History() {
       {problem && <Empty>Failed to update the charts: {problem.message}</Empty>}
       {unreachable.map(({ id, at }) => (
         <Empty key={id}>
-          Node {id} is missing from the charts{at.length > 0 && ` after ${moment(at.at(-1) ?? 0)}`}.
+          Node {id} is missing from the charts{at.length > 0 && ` after ${dateTime(at.at(-1) ?? 0)}`}.
         </Empty>
       ))}
     </section>

@@ -1,18 +1,18 @@
-/** Jobs: one thing for many devices, and what became of it on each. */
+/** The job list, and the details of a job with its per-device executions. */
 
-import { ask, word } from '../api/ask';
-import { useAsk } from '../api/hooks';
+import { request, shellQuote } from '../api/client';
+import { useQuery } from '../api/hooks';
 import { usePages } from '../api/pages';
-import type { Job, Share } from '../api/types';
+import type { Job, JobExecution } from '../api/types';
 import { count, plural } from '../format';
-import { to, useWord } from '../route';
-import { useMay } from '../session';
+import { to, useQueryParam } from '../route';
+import { usePermissions } from '../session';
 import type { Tone } from '../ui/basics';
-import { Action, Ago, Badge, Facts, Panel, Trouble, View } from '../ui/basics';
+import { Action, Badge, ErrorMessage, Panel, PropertyList, RelativeTime, View } from '../ui/basics';
 import { emptyText, Table } from '../ui/table';
 
 const STATES = ['done', 'working', 'sent', 'waiting', 'refused', 'failed', 'missed', 'cancelled'];
-const AGAIN = new Set(['refused', 'failed', 'missed', 'cancelled']);
+const RETRYABLE = new Set(['refused', 'failed', 'missed', 'cancelled']);
 const TONES: Record<string, Tone> = { running: 'busy', addressing: 'busy', paused: 'warn', held: 'warn', stopped: 'bad' };
 
 function stateBadge({ state, counts: { done = 0 }, addressed, partial, unknown }: Job) {
@@ -25,25 +25,25 @@ function stateBadge({ state, counts: { done = 0 }, addressed, partial, unknown }
 }
 
 export function Jobs() {
-  const asked = { path: '/api/v1/jobs', query: { limit: 100, partial: true } };
-  const may = useMay();
-  const jobs = usePages<Job>(asked, 3_000);
+  const apiRequest = { path: '/api/v1/jobs', query: { limit: 100, partial: true } };
+  const can = usePermissions();
+  const jobs = usePages<Job>(apiRequest, 3_000);
   return (
     <View
       title="Jobs"
-      beside={
-        may('twins:write') && (
+      headerActions={
+        can('twins:write') && (
           <a className="button" href={to(['jobs', 'new'])}>
             New job
           </a>
         )
       }
-      asked={asked}
+      apiRequest={apiRequest}
       command="holdfast job list"
       problem={jobs.problem}
     >
       <p className="bar">
-        <button type="button" onClick={jobs.again}>
+        <button type="button" onClick={jobs.refresh}>
           Refresh
         </button>
       </p>
@@ -53,13 +53,13 @@ export function Jobs() {
           rows={jobs.rows}
           id={({ id }) => id}
           more={jobs.more}
-          empty={emptyText(jobs, 'No job has been run yet.')}
+          empty={emptyText(jobs, 'No jobs yet.')}
           columns={[
             { title: 'Job', cell: ({ id, name }) => <a href={to(['jobs', id])}>{name}</a> },
             { title: 'State', cell: stateBadge },
             { title: 'Devices', cell: (job) => <States job={job} /> },
-            { title: 'Done', cell: ({ counts, addressed }) => `${count(counts.done ?? 0)} of ${count(addressed)}`, isFigure: true },
-            { title: 'Started', cell: ({ created_at }) => <Ago at={created_at} /> },
+            { title: 'Done', cell: ({ counts, addressed }) => `${count(counts.done ?? 0)} of ${count(addressed)}`, isNumeric: true },
+            { title: 'Started', cell: ({ created_at }) => <RelativeTime at={created_at} /> },
           ]}
         />
       )}
@@ -67,12 +67,12 @@ export function Jobs() {
   );
 }
 
-/** Each state with its share of the length; in words for who does not see it. */
+/** A stacked bar of execution states, with a text alternative for screen readers. */
 const States = ({ job: { counts, addressed } }: { job: Job }) => {
   const present = STATES.filter((state) => counts[state]);
-  const words = present.map((state) => `${counts[state] ?? 0} ${state}`).join(', ');
+  const summary = present.map((state) => `${counts[state] ?? 0} ${state}`).join(', ');
   return (
-    <span className="states" role="img" aria-label={words || 'no devices'} title={words}>
+    <span className="states" role="img" aria-label={summary || 'no devices'} title={summary}>
       {present.map((state) => (
         <i key={state} className={state} style={{ flexGrow: (counts[state] ?? 0) / Math.max(1, addressed) }} />
       ))}
@@ -81,28 +81,28 @@ const States = ({ job: { counts, addressed } }: { job: Job }) => {
 };
 
 export function JobView({ id }: { id: string }) {
-  const may = useMay();
-  const [state, setState] = useWord('state');
+  const can = usePermissions();
+  const [state, setState] = useQueryParam('state');
   const path = `/api/v1/jobs/${encodeURIComponent(id)}`;
-  const { body: job, problem, again } = useAsk<Job>({ path, query: { partial: true } }, 2_000);
-  const steer = (what: string) => ask({ method: 'POST', path: `${path}/${what}` }).then(again);
-  const states = [...AGAIN].filter((each) => job?.counts[each] && (!state || state === each));
+  const { body: job, problem, refresh } = useQuery<Job>({ path, query: { partial: true } }, 2_000);
+  const control = (what: string) => request({ method: 'POST', path: `${path}/${what}` }).then(refresh);
+  const states = [...RETRYABLE].filter((each) => job?.counts[each] && (!state || state === each));
   const devicesIn = (states: string[]) => plural(states.reduce((sum, each) => sum + (job?.counts[each] ?? 0), 0), 'device');
   const retried = devicesIn(states);
   const unfinished = `${job?.partial ? 'at least ' : ''}${devicesIn(['working', 'sent', 'waiting'])}`;
   const retry = async () => {
-    const { body } = await ask<Job>({ method: 'POST', path: `${path}/retry`, body: { states } });
+    const { body } = await request<Job>({ method: 'POST', path: `${path}/retry`, body: { states } });
     location.hash = to(['jobs', body.id]);
   };
-  const isOver = Boolean(job?.ended_at) || job?.state === 'stopped';
-  // A configuration is rolled out again by putting it again.
-  const canRetry = isOver && !job?.partial && states.length > 0 && !job?.do.configuration;
+  const isFinished = Boolean(job?.ended_at) || job?.state === 'stopped';
+  // A configuration job is retried by applying the configuration again.
+  const canRetry = isFinished && !job?.partial && states.length > 0 && !job?.do.configuration;
   return (
     <View
       title={job?.name ?? id}
-      beside={job && stateBadge(job)}
-      asked={{ path }}
-      command={`holdfast job show ${word(id)}`}
+      headerActions={job && stateBadge(job)}
+      apiRequest={{ path }}
+      command={`holdfast job show ${shellQuote(id)}`}
       problem={problem}
     >
       {job && (
@@ -121,40 +121,40 @@ export function JobView({ id }: { id: string }) {
               </li>
             ))}
           </ul>
-          {may('twins:write') && (
+          {can('twins:write') && (
             <p className="bar">
-              {!isOver && job.state !== 'paused' && <Action work={() => steer('pause')}>Pause</Action>}
+              {!isFinished && job.state !== 'paused' && <Action action={() => control('pause')}>Pause</Action>}
               {job.state === 'paused' && (
-                <Action work={() => steer('resume')} sure={`The job continues on ${unfinished}.`}>
+                <Action action={() => control('resume')} confirmText={`The job will continue on ${unfinished}.`}>
                   Resume
                 </Action>
               )}
               {job.state === 'held' && (
-                <Action work={() => steer('advance')} sure={`The next wave opens now, although its conditions are not met. Waiting: ${devicesIn(['waiting'])}.`}>
-                  Open the next wave
+                <Action action={() => control('advance')} confirmText={`The next wave will start now, although its conditions are not met. Waiting: ${devicesIn(['waiting'])}.`}>
+                  Start next wave
                 </Action>
               )}
-              {!isOver && (
-                <Action className="danger" work={() => steer('stop')} sure={`The job is cancelled on ${unfinished}. It cannot be resumed.`}>
+              {!isFinished && (
+                <Action className="danger" action={() => control('stop')} confirmText={`The job will be cancelled on ${unfinished}. It cannot be resumed.`}>
                   Stop
                 </Action>
               )}
               {canRetry && (
-                <Action work={retry} sure={`A new job repeats this one on ${retried}: ${states.join(', ')}.`}>
+                <Action action={retry} confirmText={`A new job will retry the operation on ${retried}: ${states.join(', ')}.`}>
                   Retry
                 </Action>
               )}
             </p>
           )}
-          <Shares id={id} state={state} />
-          <Facts
-            facts={[
+          <JobExecutions id={id} state={state} />
+          <PropertyList
+            properties={[
               ['Devices', job.where === true ? 'all' : (job.where ?? plural(job.addressed, 'device'))],
               ...(job.unknown > 0 ? [['Not registered', plural(job.unknown, 'id')] as [string, string]] : []),
               ['Operation', <code key="do">{JSON.stringify(job.do)}</code>],
-              ['Started', <Ago key="at" at={job.created_at} />],
-              ['By', job.by],
-              [job.ended_at ? 'Ended' : 'Ends', <Ago key="until" at={job.ended_at ?? job.until} />],
+              ['Started', <RelativeTime key="at" at={job.created_at} />],
+              ['Created by', job.by],
+              [job.ended_at ? 'Ended' : 'Deadline', <RelativeTime key="until" at={job.ended_at ?? job.until} />],
             ]}
           />
         </>
@@ -169,30 +169,30 @@ const reasons = (job: Job, state: string) =>
     .map(([reason, many]) => `${count(many)} ${reason.slice(state.length + 1)}`)
     .join(', ');
 
-function Shares({ id, state }: { id: string; state: string }) {
+function JobExecutions({ id, state }: { id: string; state: string }) {
   const path = `/api/v1/jobs/${encodeURIComponent(id)}/devices`;
-  const shares = usePages<Share>({ path, query: { state, limit: 200 } }, 3_000);
+  const executions = usePages<JobExecution>({ path, query: { state, limit: 200 } }, 3_000);
   return (
     <Panel
       title={state ? `Devices: ${state}` : 'Devices'}
-      beside={
-        <button type="button" onClick={shares.again}>
+      headerActions={
+        <button type="button" onClick={executions.refresh}>
           Refresh
         </button>
       }
     >
-      <Trouble problem={shares.problem} />
+      <ErrorMessage problem={executions.problem} />
       <Table
-        label="Devices of the job"
-        rows={shares.rows}
+        label="Job executions"
+        rows={executions.rows}
         id={({ device }) => device}
-        more={shares.more}
-        empty={emptyText(shares, 'None.')}
+        more={executions.more}
+        empty={emptyText(executions, 'No devices.')}
         columns={[
           { title: 'Device', cell: ({ device }) => <a href={to(['devices', device])}>{device}</a> },
           { title: 'State', cell: ({ state }) => state },
           { title: 'Reason', cell: ({ why }) => why },
-          { title: 'Since', cell: ({ since }) => <Ago at={since} /> },
+          { title: 'Since', cell: ({ since }) => <RelativeTime at={since} /> },
           { title: 'Response', cell: ({ detail }) => detail },
         ]}
       />

@@ -2,16 +2,16 @@
 
 import { useState } from 'react';
 
-import type { Asked } from '../api/ask';
-import { ask, word } from '../api/ask';
-import { useAsk, useDo, useDraft, useSettled } from '../api/hooks';
-import { parseOrText, refuseRounded } from '../api/json';
+import type { ApiRequest } from '../api/client';
+import { request, shellQuote } from '../api/client';
+import { useAction, useDebounced, useDraft, useQuery } from '../api/hooks';
+import { parseOrText, rejectRounded } from '../api/json';
 import type { Job } from '../api/types';
 import { count, plural } from '../format';
-import { replace, splitList, to, useWord } from '../route';
+import { replace, splitList, to, useQueryParam } from '../route';
 import type { Confirmation } from '../ui/basics';
-import { Choice, ConfirmDialog, Empty, Field, Trouble, View } from '../ui/basics';
-import { Where } from '../ui/where';
+import { ConfirmDialog, Empty, ErrorMessage, Field, Select, View } from '../ui/basics';
+import { DeviceFilter } from '../ui/device-filter';
 
 const OPERATIONS = {
   desired: { label: 'set desired properties', field: 'Properties', example: '{"interval": 60}' },
@@ -45,7 +45,7 @@ interface DryRun {
   unknown_count: number;
 }
 
-function work(operation: Operation, text: string): Record<string, unknown> {
+function operationBody(operation: Operation, text: string): Record<string, unknown> {
   switch (operation) {
     case 'desired':
     case 'tags':
@@ -70,9 +70,9 @@ const Targets = ({ dryRun: { addressed, unreachable_now, sample, unknown, unknow
 );
 
 export function NewJob() {
-  const [linkedFilter, setLinkedFilter] = useWord('where');
+  const [linkedFilter, setLinkedFilter] = useQueryParam('where');
   const draft = useDraft(linkedFilter);
-  const devices = splitList(useWord('devices')[0]);
+  const devices = splitList(useQueryParam('devices')[0]);
   const [operation, setOperation] = useState<Operation>('desired');
   const [text, setText] = useState('');
   const [name, setName] = useState('');
@@ -85,17 +85,17 @@ export function NewJob() {
   const hasTarget = devices.length > 0 || where !== '';
   const isComplete = hasTarget && (!field || text.trim() !== '');
   const target = devices.length > 0 ? { devices } : where ? { where } : {};
-  const body = { name: name.trim() || label, ...target, do: work(operation, text), ...(hasCanary && CANARY) };
-  const asked: Asked = { method: 'POST', path: PATH, body };
+  const body = { name: name.trim() || label, ...target, do: operationBody(operation, text), ...(hasCanary && CANARY) };
+  const apiRequest: ApiRequest = { method: 'POST', path: PATH, body };
 
-  const isSettled = useSettled(where) === where;
-  const preview = useAsk<DryRun>(hasTarget && isSettled ? { ...DRY_RUN, body: { ...PREVIEW, ...target } } : null);
+  const isSettled = useDebounced(where) === where;
+  const preview = useQuery<DryRun>(hasTarget && isSettled ? { ...DRY_RUN, body: { ...PREVIEW, ...target } } : null);
 
   // Counts again: the preview may be old, or not finished.
-  const review = useDo(async () => {
-    refuseRounded(body);
-    const { body: dryRun } = await ask<DryRun>({ ...DRY_RUN, body });
-    if (dryRun.addressed === 0) throw new Error('No device matches.');
+  const review = useAction(async () => {
+    rejectRounded(body);
+    const { body: dryRun } = await request<DryRun>({ ...DRY_RUN, body });
+    if (dryRun.addressed === 0) throw new Error('No devices match.');
     setConfirmation({
       label: `Start on ${plural(dryRun.addressed, 'device')}`,
       text: (
@@ -111,18 +111,18 @@ export function NewJob() {
           <br />
           <Targets dryRun={dryRun} />
           <br />
-          {hasCanary ? `${CANARY_LABEL}.` : 'All devices at once, with no failure threshold.'}
+          {hasCanary ? `${CANARY_LABEL}.` : 'The job runs on all devices concurrently, with no failure threshold.'}
         </>
       ),
-      work: async () => replace(to(['jobs', (await ask<Job>(asked)).body.id])),
+      action: async () => replace(to(['jobs', (await request<Job>(apiRequest)).body.id])),
     });
   });
   return (
-    <View title="New job" asked={asked} command={`holdfast job run - <<< ${word(JSON.stringify(body))}`}>
+    <View title="New job" apiRequest={apiRequest} command={`holdfast job run - <<< ${shellQuote(JSON.stringify(body))}`}>
       {devices.length > 0 ? (
         <p>Selected: {ids(devices, devices.length)}</p>
       ) : (
-        <Where value={linkedFilter} set={setLinkedFilter} draft={draft} isLive />
+        <DeviceFilter value={linkedFilter} set={setLinkedFilter} draft={draft} isLive />
       )}
       {!hasTarget && (
         <Empty>
@@ -136,10 +136,10 @@ export function NewJob() {
           void review.run();
         }}
       >
-        <Choice
+        <Select
           label="Operation"
           value={operation}
-          among={Object.entries(OPERATIONS).map(([value, { label }]) => [value, label] as const)}
+          options={Object.entries(OPERATIONS).map(([value, { label }]) => [value, label] as const)}
           set={(value) => setOperation(value as Operation)}
         />
         {field && (
@@ -154,7 +154,7 @@ export function NewJob() {
           <input type="checkbox" checked={hasCanary} onChange={(event) => setCanary(event.target.checked)} /> {CANARY_LABEL}
         </label>
         <p role="status">{preview.body && <Targets dryRun={preview.body} />}</p>
-        <Trouble problem={preview.problem ?? review.problem} />
+        <ErrorMessage problem={preview.problem ?? review.problem} />
         <footer>
           <button className="main" disabled={review.isBusy || !isComplete}>
             Start

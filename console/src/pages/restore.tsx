@@ -1,10 +1,10 @@
 /** The pause after a restore, and the firmware images that a restore does not bring back. */
 
-import { ask } from '../api/ask';
-import { useAsk } from '../api/hooks';
+import { request } from '../api/client';
+import { useQuery } from '../api/hooks';
 import type { Page, Tenant } from '../api/types';
-import { moment, plural } from '../format';
-import { useMay } from '../session';
+import { dateTime, plural } from '../format';
+import { usePermissions } from '../session';
 import { Action, Panel } from '../ui/basics';
 
 interface RestoreState {
@@ -16,7 +16,7 @@ interface RestoreState {
 
 /** A failed count does not block the action. */
 async function resumeConfirmation(): Promise<string> {
-  const scope = await ask<Page<Tenant>>({ path: '/api/v1/tenants' }).then(
+  const scope = await request<Page<Tenant>>({ path: '/api/v1/tenants' }).then(
     ({ body: { items } }) => `${plural(items.length, 'tenant')} with ${plural(items.reduce((sum, { use }) => sum + use.devices, 0), 'device')}`,
     () => 'all tenants, with an unknown number of devices',
   );
@@ -24,26 +24,26 @@ async function resumeConfirmation(): Promise<string> {
 }
 
 export function LastRestore() {
-  const may = useMay();
-  const { body, again } = useAsk<RestoreState>({ path: '/api/v1/backups/restore' }, 5_000);
+  const can = usePermissions();
+  const { body, refresh } = useQuery<RestoreState>({ path: '/api/v1/backups/restore' }, 5_000);
   if (!body?.restored_to) return null;
   return (
-    <Panel title={`Restored to ${moment(body.restored_to)}`}>
+    <Panel title={`Restored to ${dateTime(body.restored_to)}`}>
       {body.paused && (
-        <p className="trouble" role="alert">
-          Jobs, routes, notifications and the actions of rules are paused. Stop the jobs that must not run again, then resume.
+        <p className="error" role="alert">
+          Jobs, routes, notifications and rule actions are paused. Stop the jobs that must not run again, then resume.
         </p>
       )}
-      {body.resumed_at && <p>Resumed at {moment(body.resumed_at)}.</p>}
+      {body.resumed_at && <p>Resumed at {dateTime(body.resumed_at)}.</p>}
       {body.missing_artifacts.length > 0 && (
-        <p className="trouble" role="alert">
+        <p className="error" role="alert">
           Upload these firmware images again: {body.missing_artifacts.map((image) => `${image.name} (${image.tenant})`).join(', ')}
         </p>
       )}
-      {body.paused && may('backup:write') && (
+      {body.paused && can('backup:write') && (
         <Action
-          sure={resumeConfirmation}
-          work={() => ask({ method: 'POST', path: '/api/v1/backups/resume' }).then(again)}
+          confirmText={resumeConfirmation}
+          action={() => request({ method: 'POST', path: '/api/v1/backups/resume' }).then(refresh)}
         >
           Resume
         </Action>

@@ -2,13 +2,13 @@
 
 import { useState } from 'react';
 
-import { ask, word } from '../api/ask';
-import { useAsk } from '../api/hooks';
+import { request, shellQuote } from '../api/client';
+import { useQuery } from '../api/hooks';
 import type { DeadLetter, DeadLetterPage, Page, RouteStatus } from '../api/types';
 import { plural } from '../format';
-import { to, useWord } from '../route';
-import { useMay } from '../session';
-import { Action, Ago, Badge, Dialog, Facts, Panel, Trouble, View } from '../ui/basics';
+import { to, useQueryParam } from '../route';
+import { usePermissions } from '../session';
+import { Action, Badge, Dialog, ErrorMessage, Panel, PropertyList, RelativeTime, View } from '../ui/basics';
 import { Table } from '../ui/table';
 
 const REFRESH_MS = 5_000;
@@ -22,10 +22,10 @@ function State({ route }: { route: RouteStatus }) {
 }
 
 export function Routes() {
-  const asked = { path: '/api/v1/routes' };
-  const { body, problem } = useAsk<Page<RouteStatus>>(asked, REFRESH_MS);
+  const apiRequest = { path: '/api/v1/routes' };
+  const { body, problem } = useQuery<Page<RouteStatus>>(apiRequest, REFRESH_MS);
   return (
-    <View title="Routes" asked={asked} command="holdfast route list" problem={problem}>
+    <View title="Routes" apiRequest={apiRequest} command="holdfast route list" problem={problem}>
       {body && (
         <Table
           label="Routes"
@@ -36,10 +36,10 @@ export function Routes() {
             { title: 'Route', cell: ({ name }) => <a href={to(['routes', name])}>{name}</a> },
             { title: 'State', cell: (route) => <State route={route} /> },
             { title: 'Destination', cell: (route) => route.to },
-            { title: 'Lag', cell: ({ behind }) => figure(behind), isFigure: true },
-            { title: 'Missed', cell: ({ missed }) => figure(missed), isFigure: true },
-            { title: 'Dead letters', cell: ({ dead_letters }) => figure(dead_letters), isFigure: true },
-            { title: 'Last delivery', cell: ({ last_success_at }) => <Ago at={last_success_at} /> },
+            { title: 'Lag', cell: ({ behind }) => figure(behind), isNumeric: true },
+            { title: 'Missed', cell: ({ missed }) => figure(missed), isNumeric: true },
+            { title: 'Dead letters', cell: ({ dead_letters }) => figure(dead_letters), isNumeric: true },
+            { title: 'Last delivery', cell: ({ last_success_at }) => <RelativeTime at={last_success_at} /> },
           ]}
         />
       )}
@@ -48,14 +48,14 @@ export function Routes() {
 }
 
 export function RouteView({ name }: { name: string }) {
-  const asked = { path: `/api/v1/routes/${encodeURIComponent(name)}` };
-  const { body, problem } = useAsk<RouteStatus>(asked, REFRESH_MS);
+  const apiRequest = { path: `/api/v1/routes/${encodeURIComponent(name)}` };
+  const { body, problem } = useQuery<RouteStatus>(apiRequest, REFRESH_MS);
   return (
-    <View title={name} asked={asked} command={`holdfast route show ${word(name)}`} problem={problem}>
+    <View title={name} apiRequest={apiRequest} command={`holdfast route show ${shellQuote(name)}`} problem={problem}>
       {body && (
         <>
-          <Facts
-            facts={[
+          <PropertyList
+            properties={[
               ['State', <State key="state" route={body} />],
               ['Last error', body.last_error ?? 'none'],
               ['Feed', body.feed],
@@ -65,12 +65,12 @@ export function RouteView({ name }: { name: string }) {
               ['Sent', figure(body.sent)],
               ['Skipped', figure(body.refused)],
               ['Condition not evaluated', figure(body.unevaluated)],
-              ['Missed through retention', figure(body.missed)],
+              ['Missed (expired by retention)', figure(body.missed)],
               ['Dead letters', figure(body.dead_letters)],
-              ['Dropped from a full list', figure(body.dead_letters_dropped)],
+              ['Dead letters dropped (limit reached)', figure(body.dead_letters_dropped)],
             ]}
           />
-          <DeadLetters path={`${asked.path}/dead-letters`} />
+          <DeadLetters path={`${apiRequest.path}/dead-letters`} />
         </>
       )}
     </View>
@@ -78,16 +78,16 @@ export function RouteView({ name }: { name: string }) {
 }
 
 function DeadLetters({ path }: { path: string }) {
-  const mayChange = useMay()('messages:write');
-  const [after, setAfter] = useWord('after');
+  const canEdit = usePermissions()('messages:write');
+  const [after, setAfter] = useQueryParam('after');
   const [shown, setShown] = useState('');
-  const { body, problem, again } = useAsk<DeadLetterPage>({ path, query: { after } }, REFRESH_MS);
+  const { body, problem, refresh } = useQuery<DeadLetterPage>({ path, query: { after } }, REFRESH_MS);
   const actions = (target: string, suffix: string, question: string, replayQuestion?: string) => (
     <>
-      <Action work={() => ask({ method: 'POST', path: `${target}/replay` }).then(again)} sure={replayQuestion}>
+      <Action action={() => request({ method: 'POST', path: `${target}/replay` }).then(refresh)} confirmText={replayQuestion}>
         Replay{suffix}
       </Action>{' '}
-      <Action work={() => ask({ method: 'DELETE', path: target }).then(again)} sure={question}>
+      <Action action={() => request({ method: 'DELETE', path: target }).then(refresh)} confirmText={question}>
         Purge{suffix}
       </Action>
     </>
@@ -98,9 +98,9 @@ function DeadLetters({ path }: { path: string }) {
   return (
     <Panel
       title="Dead letters"
-      beside={mayChange && hasAny && actions(path, ' all', `Remove ${total} of this route without delivery?`, `Send ${total} to the destination again?`)}
+      headerActions={canEdit && hasAny && actions(path, ' all', `Remove ${total} of this route without delivery?`, `Send ${total} to the destination again?`)}
     >
-      <Trouble problem={problem} />
+      <ErrorMessage problem={problem} />
       {body && (
         <Table
           label="Dead letters"
@@ -118,9 +118,9 @@ function DeadLetters({ path }: { path: string }) {
               ),
             },
             { title: 'Device', cell: ({ device }) => <a href={to(['devices', device])}>{device}</a> },
-            { title: 'Rejected', cell: ({ rejected_at }) => <Ago at={rejected_at} /> },
+            { title: 'Rejected', cell: ({ rejected_at }) => <RelativeTime at={rejected_at} /> },
             { title: 'Reason', cell: ({ reason, replaying }) => (replaying ? <Badge tone="busy">replaying</Badge> : reason) },
-            ...(mayChange ? [{ title: 'Actions', cell: rowActions }] : []),
+            ...(canEdit ? [{ title: 'Actions', cell: rowActions }] : []),
           ]}
         />
       )}
@@ -140,10 +140,10 @@ function DeadLetters({ path }: { path: string }) {
 }
 
 function RecordDialog({ path, title, close }: { path: string; title: string; close: () => void }) {
-  const { body, problem } = useAsk<DeadLetter>({ path });
+  const { body, problem } = useQuery<DeadLetter>({ path });
   return (
     <Dialog title={title} close={close}>
-      <Trouble problem={problem} />
+      <ErrorMessage problem={problem} />
       {body && <pre>{JSON.stringify(body.event, null, 2)}</pre>}
       <footer>
         <button type="button" onClick={close}>

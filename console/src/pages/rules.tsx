@@ -1,19 +1,19 @@
-/** What devices are watched for. A rule is tried on stored telemetry while it is written. */
+/** The rule list and editor. The editor previews a rule against stored telemetry. */
 
 import { parse, stringify } from 'smol-toml';
 import { useMemo, useState } from 'react';
 
-import type { Asked } from '../api/ask';
-import { ask, part, Problem, word } from '../api/ask';
+import type { ApiRequest } from '../api/client';
+import { encodeSegment, Problem, request, shellQuote } from '../api/client';
 import { countDevices } from '../api/counts';
-import { useAsk, useDo, useSettled } from '../api/hooks';
-import { isObject, parseDocument, parseOrText, refuseRounded } from '../api/json';
-import type { Page, Rule, Trial, Unevaluated } from '../api/types';
-import { moment, plural, short } from '../format';
-import { replace, to, useWord } from '../route';
-import { useMay } from '../session';
+import { useAction, useDebounced, useQuery } from '../api/hooks';
+import { isObject, parseDocument, parseOrText, rejectRounded } from '../api/json';
+import type { Page, Rule, RuleTestResult, UnevaluatedReadings } from '../api/types';
+import { dateTime, plural, short } from '../format';
+import { replace, to, useQueryParam } from '../route';
+import { usePermissions } from '../session';
 import type { Confirmation } from '../ui/basics';
-import { Action, Ago, Badge, Choice, ConfirmDialog, Empty, Field, Panel, Trouble, View } from '../ui/basics';
+import { Action, Badge, ConfirmDialog, Empty, ErrorMessage, Field, Panel, RelativeTime, Select, View } from '../ui/basics';
 import { ruleLink, severityTone } from './alarms';
 import { Table } from '../ui/table';
 
@@ -27,20 +27,20 @@ severity = "critical"
 const NEW = 'new';
 
 export function Rules() {
-  const asked = { path: '/api/v1/rules' };
-  const may = useMay();
-  const { body, problem } = useAsk<Page<Rule>>(asked, 10_000);
+  const apiRequest = { path: '/api/v1/rules' };
+  const can = usePermissions();
+  const { body, problem } = useQuery<Page<Rule>>(apiRequest, 10_000);
   return (
     <View
       title="Rules"
-      beside={
-        may('twins:write') && (
+      headerActions={
+        can('twins:write') && (
           <a className="button" href={to(['rules', NEW])}>
             New rule
           </a>
         )
       }
-      asked={asked}
+      apiRequest={apiRequest}
       command="holdfast rule list"
       problem={problem}
     >
@@ -57,8 +57,8 @@ export function Rules() {
               cell: ({ severity = 'warning' }) => <Badge tone={severityTone(severity)}>{severity}</Badge>,
             },
             { title: 'Mode', cell: ({ mode = 'live' }) => mode },
-            { title: 'About', cell: ({ about, raise, silent }) => about ?? raise ?? `silent for ${silent ?? ''}` },
-            { title: 'Changed', cell: ({ updated_at }) => <Ago at={updated_at} /> },
+            { title: 'Description', cell: ({ about, raise, silent }) => about ?? raise ?? `no messages for ${silent ?? ''}` },
+            { title: 'Updated', cell: ({ updated_at }) => <RelativeTime at={updated_at} /> },
           ]}
         />
       )}
@@ -66,15 +66,15 @@ export function Rules() {
   );
 }
 
-/** What the cluster tells of a rule, beside what the rule says. */
-const TOLD = new Set(['name', 'updated_at', 'by', 'watch']);
-/** As people write it; everything else follows. */
-const FIRST = ['about', 'on', 'where', 'per', 'raise', 'clear', 'silent', 'hold', 'severity'];
+/** Fields added by the server, which are not part of the rule definition. */
+const SERVER_FIELDS = new Set(['name', 'updated_at', 'by', 'watch']);
+/** The conventional key order. Other keys follow these. */
+const KEY_ORDER = ['about', 'on', 'where', 'per', 'raise', 'clear', 'silent', 'hold', 'severity'];
 
-function said(rule: Rule): string {
-  const place = (name: string) => (FIRST.includes(name) ? FIRST.indexOf(name) : FIRST.length);
-  const says = Object.entries(rule).filter(([name, value]) => !TOLD.has(name) && value !== null);
-  const ordered = Object.fromEntries(says.sort(([a], [b]) => place(a) - place(b)));
+function formatRule(rule: Rule): string {
+  const rank = (name: string) => (KEY_ORDER.includes(name) ? KEY_ORDER.indexOf(name) : KEY_ORDER.length);
+  const entries = Object.entries(rule).filter(([name, value]) => !SERVER_FIELDS.has(name) && value !== null);
+  const ordered = Object.fromEntries(entries.sort(([a], [b]) => rank(a) - rank(b)));
   return fitsToml(ordered) ? stringify(ordered) : JSON.stringify(ordered, null, 2);
 }
 
@@ -96,41 +96,41 @@ function exactNumber(_: string, value: unknown): unknown {
 const TOML_TOKENS = /"""[^]*?"""|'''[^]*?'''|"(?:\\.|[^"\\])*"|'[^']*'|#.*|(?<![\w.:])(\d[\d_]*\.\d[\d_]*(?:e[+-]?\d+)?)/gi;
 
 /** The TOML parser rounds floats, so they are checked in the text. */
-function refuseRoundedFloats(text: string): void {
+function rejectRoundedFloats(text: string): void {
   for (const [, float] of text.matchAll(TOML_TOKENS)) {
-    if (float) refuseRounded(parseOrText(float.replaceAll('_', '')));
+    if (float) rejectRounded(parseOrText(float.replaceAll('_', '')));
   }
 }
 
-/** TOML as in files, or JSON as in programs. */
-export function read(text: string): { rule?: Record<string, unknown>; mistake?: string } {
+/** Parses a rule definition in TOML or JSON. */
+export function parseRule(text: string): { rule?: Record<string, unknown>; parseError?: string } {
   try {
     const json = text.trimStart().startsWith('{') ? text : JSON.stringify(parse(text, { integersAsBigInt: true }), exactNumber);
     return { rule: parseDocument(json) as Record<string, unknown> };
   } catch (error) {
-    return { mistake: error instanceof Error ? error.message : String(error) };
+    return { parseError: error instanceof Error ? error.message : String(error) };
   }
 }
 
 export function RuleView({ name }: { name: string }) {
-  const [existing] = useWord('existing');
+  const [existing] = useQueryParam('existing');
   const isNew = name === NEW && !existing;
-  const asked = { path: `/api/v1/rules/${encodeURIComponent(name)}` };
-  const known = useAsk<Rule>(isNew ? null : asked);
-  if (!isNew && !known.body) {
+  const apiRequest = { path: `/api/v1/rules/${encodeURIComponent(name)}` };
+  const stored = useQuery<Rule>(isNew ? null : apiRequest);
+  if (!isNew && !stored.body) {
     return (
-      <View title={name} asked={asked} problem={known.problem}>
+      <View title={name} apiRequest={apiRequest} problem={stored.problem}>
         {null}
       </View>
     );
   }
-  return <Editor key={existing} name={isNew ? '' : name} rule={known.body} etag={known.etag} again={known.again} />;
+  return <Editor key={existing} name={isNew ? '' : name} rule={stored.body} etag={stored.etag} refresh={stored.refresh} />;
 }
 
-const SPANS = [
-  ['-1h', 'the last hour'],
-  ['-24h', 'the last day'],
-  ['-7d', 'the last week'],
+const TIME_RANGES = [
+  ['-1h', 'last hour'],
+  ['-24h', 'last 24 hours'],
+  ['-7d', 'last 7 days'],
 ] as const;
 
 /** Actions that only send notifications. Every other action changes devices. */
@@ -149,58 +149,58 @@ interface EditorProps {
   name: string;
   rule: Rule | undefined;
   etag: string | undefined;
-  again: () => void;
+  refresh: () => void;
 }
 
-function Editor({ name, rule, etag, again }: EditorProps) {
-  const may = useMay();
-  const [called, setCalled] = useState(name);
-  const [text, setText] = useState(rule ? said(rule) : EXAMPLE);
-  const given = useMemo(() => read(text), [text]);
-  const settled = useSettled(text);
-  const tried = useMemo(() => read(settled).rule, [settled]);
+function Editor({ name, rule, etag, refresh }: EditorProps) {
+  const can = usePermissions();
+  const [ruleName, setRuleName] = useState(name);
+  const [text, setText] = useState(rule ? formatRule(rule) : EXAMPLE);
+  const parsed = useMemo(() => parseRule(text), [text]);
+  const debounced = useDebounced(text);
+  const previewed = useMemo(() => parseRule(debounced).rule, [debounced]);
   // The version that the text is based on.
   const [base, setBase] = useState(etag);
   const [savedText, setSavedText] = useState<string>();
   const [confirmation, setConfirmation] = useState<Confirmation>();
-  const path = `/api/v1/rules/${part(called)}`;
-  const put: Asked = { method: 'PUT', path, body: given.rule, headers: rule ? { 'If-Match': base ?? '*' } : { 'If-None-Match': '*' } };
-  const asked = rule ? { path } : put;
+  const path = `/api/v1/rules/${encodeSegment(ruleName)}`;
+  const put: ApiRequest = { method: 'PUT', path, body: parsed.rule, headers: rule ? { 'If-Match': base ?? '*' } : { 'If-None-Match': '*' } };
+  const apiRequest = rule ? { path } : put;
   const label = name ? 'Save' : 'Create rule';
   const conflict = name
     ? `Not saved: ${name} was changed or deleted after this page was loaded. Copy your text and reload the page.`
-    : `A rule named ${called} already exists. Choose another name, or edit that rule.`;
+    : `A rule named ${ruleName} already exists. Choose another name, or edit that rule.`;
   const write = async () => {
-    const saved = await ask(put).catch((error: unknown) => {
+    const saved = await request(put).catch((error: unknown) => {
       throw error instanceof Problem && error.status === 412 ? new Problem(412, error.kind, conflict) : error;
     });
     setBase(saved.etag);
     setSavedText(text);
-    if (name) again();
-    else replace(ruleLink(called));
+    if (name) refresh();
+    else replace(ruleLink(ruleName));
   };
-  const save = useDo(async () => {
-    refuseRounded(given.rule);
-    refuseRoundedFloats(text);
-    const warning = await impact(given.rule ?? {});
-    if (warning) setConfirmation({ label, text: warning, work: write });
+  const save = useAction(async () => {
+    rejectRounded(parsed.rule);
+    rejectRoundedFloats(text);
+    const warning = await impact(parsed.rule ?? {});
+    if (warning) setConfirmation({ label, text: warning, action: write });
     else await write();
   });
   const removal = async () => {
-    const { watch } = (await ask<Rule>({ path })).body;
-    return `Deleting ${name} ends its ${plural(watch?.open_alarms ?? 0, 'open alarm')}.`;
+    const { watch } = (await request<Rule>({ path })).body;
+    return `Deleting ${name} clears its ${plural(watch?.open_alarms ?? 0, 'open alarm')}.`;
   };
   const remove = async () => {
-    await ask({ method: 'DELETE', path });
+    await request({ method: 'DELETE', path });
     replace(to(['rules']));
   };
   return (
     <View
       title={name || 'New rule'}
-      asked={asked}
-      command={rule ? `holdfast rule show ${word(name)}` : `holdfast rule put ${word(`${called || 'NAME'}.toml`)}`}
+      apiRequest={apiRequest}
+      command={rule ? `holdfast rule show ${shellQuote(name)}` : `holdfast rule put ${shellQuote(`${ruleName || 'NAME'}.toml`)}`}
     >
-      {rule?.watch && <Watch watch={rule.watch} name={name} />}
+      {rule?.watch && <RuleStatus watch={rule.watch} name={name} />}
       <div className="columns wide">
         <form
           className="stack"
@@ -211,36 +211,36 @@ function Editor({ name, rule, etag, again }: EditorProps) {
         >
           {!name && (
             <Field label="Name" hint="Letters, digits and -._">
-              <input value={called} onChange={(event) => setCalled(event.target.value)} required pattern="[A-Za-z0-9._\-]+" />
+              <input value={ruleName} onChange={(event) => setRuleName(event.target.value)} required pattern="[A-Za-z0-9._\-]+" />
             </Field>
           )}
-          <Field label="The rule" hint="TOML, or JSON. docs/alarms.md explains every key.">
+          <Field label="Definition" hint="TOML or JSON. See docs/alarms.md for all keys.">
             <textarea rows={16} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} />
           </Field>
-          {given.mistake && <p className="trouble">{given.mistake}</p>}
-          <Trouble problem={save.problem} />
+          {parsed.parseError && <p className="error">{parsed.parseError}</p>}
+          <ErrorMessage problem={save.problem} />
           {savedText === text && <p role="status">Saved.</p>}
-          {may('twins:write') && (
+          {can('twins:write') && (
             <footer>
               {name && (
-                <Action className="danger" work={remove} sure={removal}>
+                <Action className="danger" action={remove} confirmText={removal}>
                   Delete
                 </Action>
               )}
-              <button className="main" disabled={save.isBusy || !given.rule}>
+              <button className="main" disabled={save.isBusy || !parsed.rule}>
                 {label}
               </button>
             </footer>
           )}
         </form>
-        <Try rule={tried} name={name || 'trial'} />
+        <RulePreview rule={previewed} name={name || 'trial'} />
       </div>
       {confirmation && <ConfirmDialog {...confirmation} close={() => setConfirmation(undefined)} />}
     </View>
   );
 }
 
-const NotEvaluated = ({ counts = [] }: { counts: Unevaluated[] | undefined }) =>
+const NotEvaluated = ({ counts = [] }: { counts: UnevaluatedReadings[] | undefined }) =>
   counts.map(({ reason, count, device, detail }) => (
     <span key={reason}>
       <Badge tone="warn">{plural(count, 'reading')} not evaluated</Badge> {detail}
@@ -248,50 +248,50 @@ const NotEvaluated = ({ counts = [] }: { counts: Unevaluated[] | undefined }) =>
     </span>
   ));
 
-const Watch = ({ watch, name }: { watch: NonNullable<Rule['watch']>; name: string }) => (
+const RuleStatus = ({ watch, name }: { watch: NonNullable<Rule['watch']>; name: string }) => (
   <p className="bar">
     <a href={to(['alarms'])}>{plural(watch.open_alarms, 'open alarm')}</a>
     <NotEvaluated counts={watch.unevaluated} />
     {watch.set_aside_on.length > 0 && (
       <Badge tone="bad">
-        {name} has failed on node {watch.set_aside_on.join(', ')}, and nobody goes by it there
+        {name} failed on node {watch.set_aside_on.join(', ')} and is no longer evaluated there
       </Badge>
     )}
   </p>
 );
 
-/** Which alarms it would have raised. Nobody is told, nothing is done. */
-function Try({ rule, name }: { rule: Record<string, unknown> | undefined; name: string }) {
-  const [from, setFrom] = useWord('from', '-1h');
+/** Previews the alarms that the rule would have raised, without sending notifications or running actions. */
+function RulePreview({ rule, name }: { rule: Record<string, unknown> | undefined; name: string }) {
+  const [from, setFrom] = useQueryParam('from', '-1h');
   const path = `/api/v1/rules/${encodeURIComponent(name)}/test`;
-  const asked: Asked | null = rule ? { method: 'POST', path, query: { from }, body: rule } : null;
-  const { body: trial, problem, isLoading } = useAsk<Trial>(asked);
+  const apiRequest: ApiRequest | null = rule ? { method: 'POST', path, query: { from }, body: rule } : null;
+  const { body: preview, problem, isLoading } = useQuery<RuleTestResult>(apiRequest);
   return (
-    <Panel title="What it would have found" beside={<Choice label="In" value={from} among={SPANS} set={setFrom} />}>
+    <Panel title="Preview on stored telemetry" headerActions={<Select label="Time range" value={from} options={TIME_RANGES} set={setFrom} />}>
       {isLoading && <Empty>Loading …</Empty>}
-      <Trouble problem={problem} />
-      {trial && !problem && (
+      <ErrorMessage problem={problem} />
+      {preview && !problem && (
         <>
           <p role="status">
-            <strong>{plural(trial.alarms, 'alarm')}</strong> at {plural(trial.devices, 'device')}, in{' '}
-            {plural(trial.messages, 'message')}; {trial.cost_us.toFixed(1)} µs each.
-            {!trial.is_complete && ' There are more messages than one trial reads.'}
+            <strong>{plural(preview.alarms, 'alarm')}</strong> on {plural(preview.devices, 'device')}, from{' '}
+            {plural(preview.messages, 'message')}; {preview.cost_us.toFixed(1)} µs per message.
+            {!preview.is_complete && ' The result is partial: the range has more messages than a preview can read.'}
           </p>
-          <NotEvaluated counts={trial.unevaluated} />
-          {trial.never_seen.length > 0 && (
+          <NotEvaluated counts={preview.unevaluated} />
+          {preview.never_seen.length > 0 && (
             <p>
-              <Badge tone="warn">No message had</Badge> {trial.never_seen.join(', ')}: perhaps a name is misspelt.
+              <Badge tone="warn">Not found in any message</Badge> {preview.never_seen.join(', ')}. Check the field names.
             </p>
           )}
           <Table
-            label="Alarms that it would have raised"
-            rows={trial.items}
+            label="Alarms in the preview"
+            rows={preview.items}
             id={({ device, raised_at }) => `${device} ${raised_at}`}
-            empty="It would have raised none."
+            empty="The rule would not have raised any alarms."
             columns={[
               { title: 'Device', cell: ({ device }) => <a href={to(['devices', device])}>{device}</a> },
-              { title: 'From', cell: ({ raised_at }) => moment(raised_at) },
-              { title: 'To', cell: ({ ended_at }) => (ended_at ? moment(ended_at) : 'still open') },
+              { title: 'Raised', cell: ({ raised_at }) => dateTime(raised_at) },
+              { title: 'Cleared', cell: ({ ended_at }) => (ended_at ? dateTime(ended_at) : 'still open') },
               { title: 'Values', cell: ({ values }) => <code>{short(values)}</code> },
             ]}
           />

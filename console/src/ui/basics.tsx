@@ -1,17 +1,17 @@
-/** The small parts that every view is made of. */
+/** Shared UI components. */
 
 import type { ReactNode, SyntheticEvent } from 'react';
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'react';
 
-import type { Asked, Problem } from '../api/ask';
-import { curl, word } from '../api/ask';
-import { useDo } from '../api/hooks';
-import { ago, moment } from '../format';
+import type { ApiRequest, Problem } from '../api/client';
+import { curl, shellQuote } from '../api/client';
+import { useAction } from '../api/hooks';
+import { ago, dateTime } from '../format';
 import { tenant } from '../route';
 
 export type Tone = 'good' | 'warn' | 'bad' | 'busy' | 'plain';
 
-/** By shape and word too, never by colour alone. */
+/** Each tone has its own symbol, so that colour is never the only indicator. */
 const SHAPES: Record<Tone, string> = { good: '●', warn: '▲', bad: '■', busy: '◐', plain: '○' };
 
 export const Badge = ({ tone = 'plain', children }: { tone?: Tone; children: ReactNode }) => (
@@ -20,23 +20,23 @@ export const Badge = ({ tone = 'plain', children }: { tone?: Tone; children: Rea
   </span>
 );
 
-export const Ago = ({ at }: { at: string | null | undefined }) =>
+export const RelativeTime = ({ at }: { at: string | null | undefined }) =>
   at ? (
-    <time dateTime={at} title={moment(at)}>
+    <time dateTime={at} title={dateTime(at)}>
       {ago(at)}
     </time>
   ) : (
     <>–</>
   );
 
-export const Trouble = ({ problem }: { problem: Problem | undefined }) =>
+export const ErrorMessage = ({ problem }: { problem: Problem | undefined }) =>
   problem ? (
-    <p className="trouble" role="alert">
+    <p className="error" role="alert">
       <Code text={problem.message} />
     </p>
   ) : null;
 
-/** Text of the product, whose commands stand between backticks. */
+/** Renders the backtick-quoted parts of a message as code. */
 export const Code = ({ text }: { text: string }) => (
   <>{text.split('`').map((part, at) => (at % 2 ? <code key={at}>{part}</code> : part))}</>
 );
@@ -48,7 +48,7 @@ export function Copy({ text, label = 'Copy' }: { text: string; label?: string })
     const timer = setTimeout(() => setDone(false), 2_000);
     return () => clearTimeout(timer);
   }, [isDone]);
-  // Browsers have a clipboard for pages from this machine and over TLS only.
+  // The clipboard API is available only on localhost and over TLS.
   if (!isSecureContext) return null;
   const copy = async () => {
     await navigator.clipboard.writeText(text);
@@ -61,7 +61,7 @@ export function Copy({ text, label = 'Copy' }: { text: string; label?: string })
   );
 }
 
-const Line = ({ name, text }: { name: string; text: string }) => (
+const CommandLine = ({ name, text }: { name: string; text: string }) => (
   <div className="line">
     <span>{name}</span>
     <code>{text}</code>
@@ -69,28 +69,28 @@ const Line = ({ name, text }: { name: string; text: string }) => (
   </div>
 );
 
-/** What the view asks, for who would rather type it. */
-export const Request = ({ asked, command }: { asked: Asked; command?: string | undefined }) => (
+/** Shows the equivalent CLI and curl commands for a request. */
+export const RequestCommands = ({ apiRequest, command }: { apiRequest: ApiRequest; command?: string | undefined }) => (
   <details className="request">
-    <summary>As a command</summary>
-    {command && <Line name="holdfast" text={tenant() ? `HOLDFAST_TENANT=${word(tenant())} ${command}` : command} />}
-    <Line name="curl" text={curl(asked)} />
+    <summary>Show command</summary>
+    {command && <CommandLine name="holdfast" text={tenant() ? `HOLDFAST_TENANT=${shellQuote(tenant())} ${command}` : command} />}
+    <CommandLine name="curl" text={curl(apiRequest)} />
   </details>
 );
 
 interface ViewProps {
   title: ReactNode;
-  /** Beside the title. */
-  beside?: ReactNode;
-  asked: Asked;
+  /** Rendered next to the title. */
+  headerActions?: ReactNode;
+  apiRequest: ApiRequest;
   command?: string;
   problem?: Problem | undefined;
   children: ReactNode;
 }
 
-export function View({ title, beside, asked, command, problem, children }: ViewProps) {
+export function View({ title, headerActions, apiRequest, command, problem, children }: ViewProps) {
   const heading = useRef<HTMLHeadingElement>(null);
-  // Who listens or types learns that another view is here.
+  // Moving the focus announces the new view to screen reader and keyboard users.
   useEffect(() => heading.current?.focus({ preventScroll: true }), []);
   return (
     <>
@@ -98,22 +98,22 @@ export function View({ title, beside, asked, command, problem, children }: ViewP
         <h1 ref={heading} tabIndex={-1}>
           {title}
         </h1>
-        {beside}
-        <Request asked={asked} command={command} />
+        {headerActions}
+        <RequestCommands apiRequest={apiRequest} command={command} />
       </header>
-      <Trouble problem={problem} />
+      <ErrorMessage problem={problem} />
       {children}
     </>
   );
 }
 
-export function Panel({ title, beside, children }: { title: string; beside?: ReactNode; children: ReactNode }) {
+export function Panel({ title, headerActions, children }: { title: string; headerActions?: ReactNode; children: ReactNode }) {
   const id = useId();
   return (
     <section className="panel" aria-labelledby={id}>
       <header>
         <h2 id={id}>{title}</h2>
-        {beside}
+        {headerActions}
       </header>
       {children}
     </section>
@@ -122,10 +122,10 @@ export function Panel({ title, beside, children }: { title: string; beside?: Rea
 
 export const Empty = ({ children }: { children: ReactNode }) => <p className="empty">{children}</p>;
 
-/** A list of names and what they are. */
-export const Facts = ({ facts }: { facts: [name: string, value: ReactNode][] }) => (
+/** A list of name-value pairs. */
+export const PropertyList = ({ properties }: { properties: [name: string, value: ReactNode][] }) => (
   <dl className="facts">
-    {facts.map(([name, value]) => (
+    {properties.map(([name, value]) => (
       <div key={name}>
         <dt>{name}</dt>
         <dd>{value}</dd>
@@ -134,7 +134,7 @@ export const Facts = ({ facts }: { facts: [name: string, value: ReactNode][] }) 
   </dl>
 );
 
-/** Keys and the like, each to be copied. */
+/** Keys and other secrets, each with a copy button. */
 export const Secrets = ({ secrets }: { secrets: [name: string, text: string | null | undefined][] }) =>
   secrets.map(
     ([name, text]) =>
@@ -149,44 +149,44 @@ export const Secrets = ({ secrets }: { secrets: [name: string, text: string | nu
 
 interface ActionProps {
   children: ReactNode;
-  work: () => Promise<unknown>;
+  action: () => Promise<unknown>;
   /** The text of a confirmation. A function can query a current count first. */
-  sure?: string | (() => Promise<string>);
+  confirmText?: string | (() => Promise<string>);
   className?: string;
 }
 
 /** A button that performs an action and shows its error. */
-export function Action({ children, work, sure, className }: ActionProps) {
-  const [confirmation, setConfirmation] = useState<Pick<Confirmation, 'text' | 'work'>>();
-  const { isBusy, problem, run } = useDo(async () => {
-    if (typeof sure === 'function') setConfirmation({ text: await sure(), work });
-    else await work();
+export function Action({ children, action, confirmText, className }: ActionProps) {
+  const [confirmation, setConfirmation] = useState<Pick<Confirmation, 'text' | 'action'>>();
+  const { isBusy, problem, run } = useAction(async () => {
+    if (typeof confirmText === 'function') setConfirmation({ text: await confirmText(), action });
+    else await action();
   });
-  const click = () => (typeof sure === 'string' ? setConfirmation({ text: sure, work }) : void run());
+  const click = () => (typeof confirmText === 'string' ? setConfirmation({ text: confirmText, action }) : void run());
   return (
     <>
       <button type="button" className={className} disabled={isBusy} onClick={click}>
         {children}
       </button>
       {confirmation && <ConfirmDialog label={children} {...confirmation} close={() => setConfirmation(undefined)} />}
-      <Trouble problem={problem} />
+      <ErrorMessage problem={problem} />
     </>
   );
 }
 
-/** Text and work are captured together, so that the dialog does what it says even if the page changes behind it. */
+/** Text and action are captured together, so that they still match if the page changes behind the dialog. */
 export interface Confirmation {
   label: ReactNode;
   text: ReactNode;
-  work: () => Promise<unknown>;
+  action: () => Promise<unknown>;
 }
 
-export function ConfirmDialog({ label, text, work, close }: Confirmation & { close: () => void }) {
-  const { isBusy, problem, run } = useDo(work);
+export function ConfirmDialog({ label, text, action, close }: Confirmation & { close: () => void }) {
+  const { isBusy, problem, run } = useAction(action);
   return (
     <Dialog title={label} close={close}>
       <p>{text}</p>
-      <Trouble problem={problem} />
+      <ErrorMessage problem={problem} />
       <footer>
         <button type="button" onClick={close}>
           Cancel
@@ -199,17 +199,17 @@ export function ConfirmDialog({ label, text, work, close }: Confirmation & { clo
   );
 }
 
-/** The browser's own: it keeps the focus inside, ends with Escape, and gives the focus back. */
+/** A native modal dialog: it traps the focus, closes on Escape and then restores the focus. */
 export function Dialog({ title, close, children }: { title: ReactNode; close: () => void; children: ReactNode }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const id = useId();
-  // Closed while it is still in the page: only then the focus goes back.
+  // The focus is restored only if the dialog is closed before it is removed from the DOM.
   useLayoutEffect(() => {
     const { current } = dialog;
     current?.showModal();
     return () => current?.close();
   }, []);
-  // React tells of a dialog within this one, too.
+  // React also delivers the events of nested dialogs.
   const closeOwn = (event: SyntheticEvent) => event.target === event.currentTarget && close();
   return (
     <dialog ref={dialog} aria-labelledby={id} onCancel={closeOwn} onClose={closeOwn}>
@@ -222,14 +222,14 @@ export function Dialog({ title, close, children }: { title: ReactNode; close: ()
 interface FormProps {
   title: string;
   close: () => void;
-  /** What the button says. */
-  doing: string;
-  work: (data: FormData) => Promise<unknown>;
+  /** The label of the submit button. */
+  submitLabel: string;
+  action: (data: FormData) => Promise<unknown>;
   children: ReactNode;
 }
 
-export function FormDialog({ title, close, doing, work, children }: FormProps) {
-  const { isBusy, problem, run } = useDo(work);
+export function FormDialog({ title, close, submitLabel, action, children }: FormProps) {
+  const { isBusy, problem, run } = useAction(action);
   return (
     <Dialog title={title} close={close}>
       <form
@@ -239,13 +239,13 @@ export function FormDialog({ title, close, doing, work, children }: FormProps) {
         }}
       >
         {children}
-        <Trouble problem={problem} />
+        <ErrorMessage problem={problem} />
         <footer>
           <button type="button" onClick={close}>
             Cancel
           </button>
           <button className="main" disabled={isBusy}>
-            {doing}
+            {submitLabel}
           </button>
         </footer>
       </form>
@@ -261,30 +261,30 @@ export const Field = ({ label, hint, children }: { label: string; hint?: string;
   </label>
 );
 
-export const Check = ({ name, isOn = false, children }: { name: string; isOn?: boolean; children: ReactNode }) => (
+export const Checkbox = ({ name, isOn = false, children }: { name: string; isOn?: boolean; children: ReactNode }) => (
   <label className="check">
     <input type="checkbox" name={name} defaultChecked={isOn} /> {children}
   </label>
 );
 
-/** What somebody typed there. */
-export const typed = (data: FormData, name: string): string => {
+/** The trimmed value of a form field. */
+export const formValue = (data: FormData, name: string): string => {
   const value = data.get(name);
   return typeof value === 'string' ? value.trim() : '';
 };
 
-interface ChoiceProps {
+interface SelectProps {
   label: string;
   value: string;
-  among: readonly (readonly [value: string, label: string])[];
+  options: readonly (readonly [value: string, label: string])[];
   set: (value: string) => void;
 }
 
-export const Choice = ({ label, value, among, set }: ChoiceProps) => (
+export const Select = ({ label, value, options, set }: SelectProps) => (
   <label className="choice">
     {label}{' '}
     <select value={value} onChange={(event) => set(event.target.value)}>
-      {among.map(([value, label]) => (
+      {options.map(([value, label]) => (
         <option key={value} value={value}>
           {label}
         </option>
@@ -293,15 +293,15 @@ export const Choice = ({ label, value, among, set }: ChoiceProps) => (
   </label>
 );
 
-interface NamesProps {
+interface TextFilterProps {
   label: string;
   hint?: string;
   value: string;
   set: (value: string) => void;
 }
 
-/** Taken once somebody leaves the field, or with Enter. */
-export const Names = ({ label, hint, value, set }: NamesProps) => (
+/** A text input that applies its value on blur or Enter. */
+export const TextFilter = ({ label, hint, value, set }: TextFilterProps) => (
   <label className="choice">
     {label}{' '}
     <input

@@ -1,4 +1,4 @@
-/** Lines over time. Who sees no picture has the same in words: the last value, each point by arrow keys, a table. */
+/** Time series chart. For accessibility, values are also available as text, by arrow keys and as a table. */
 
 import 'uplot/dist/uPlot.min.css';
 
@@ -7,13 +7,13 @@ import { useEffect, useId, useMemo, useRef, useState, useSyncExternalStore } fro
 import type { AlignedData, Band, Options } from 'uplot';
 import UPlot from 'uplot';
 
-import { clock, moment, number, precise, ticks } from '../format';
+import { clock, dateTime, number, precise, ticks } from '../format';
 import { Empty } from './basics';
 
 export interface Line {
   label: string;
   values: (number | null)[];
-  /** The least and the most at each point, drawn as a band. */
+  /** Minimum and maximum at each point, drawn as a band. */
   low?: (number | null)[];
   high?: (number | null)[];
 }
@@ -21,24 +21,24 @@ export interface Line {
 interface Props {
   title: string;
   unit: string;
-  /** Milliseconds since 1970. */
+  /** Unix time in milliseconds. */
   at: number[];
   lines: Line[];
-  /** Where only the change counts; otherwise the picture begins at 0. */
-  isClose?: boolean;
+  /** Fit the y axis to the data instead of starting it at 0. */
+  fitToData?: boolean;
 }
 
 const HEIGHT = 170;
-const ALONE_SECS = 60;
+const SINGLE_POINT_SECS = 60;
 const COLOURS = ['--line-1', '--line-2', '--line-3', '--line-4', '--line-5', '--line-6'];
 
 const dark = matchMedia('(prefers-color-scheme: dark)');
-const listen = (tell: () => void) => {
-  dark.addEventListener('change', tell);
-  return () => dark.removeEventListener('change', tell);
+const subscribe = (listener: () => void) => {
+  dark.addEventListener('change', listener);
+  return () => dark.removeEventListener('change', listener);
 };
 
-function drawn(lines: Line[]): { data: (number | null)[][]; series: Options['series']; bands: Band[] } {
+function buildSeries(lines: Line[]): { data: (number | null)[][]; series: Options['series']; bands: Band[] } {
   const style = getComputedStyle(document.documentElement);
   const [data, series, bands]: [(number | null)[][], Options['series'], Band[]] = [[], [{}], []];
   lines.forEach(({ label, values, low, high }, at) => {
@@ -54,7 +54,7 @@ function drawn(lines: Line[]): { data: (number | null)[][]; series: Options['ser
   return { data, series, bands };
 }
 
-/** As long a time as the picture shows. */
+/** Formats a time axis label with a precision that suits the displayed range. */
 function label(secs: number, from: number, to: number): string {
   const text = new Date(secs * 1000).toLocaleString('sv-SE');
   if (to - from > 2 * 86_400) return text.slice(5, 10);
@@ -64,8 +64,8 @@ function label(secs: number, from: number, to: number): string {
 /** The library passes no labels before the first layout. */
 const axisWidth = (labels: string[] | null) => Math.max(48, ...(labels ?? []).map(({ length }) => 12 + 6.5 * length));
 
-/** With its day, unless that is today. */
-const when = (ms: number) => (new Date(ms).toDateString() === new Date().toDateString() ? clock(ms) : moment(ms));
+/** Includes the date unless it is today. */
+const formatTime = (ms: number) => (new Date(ms).toDateString() === new Date().toDateString() ? clock(ms) : dateTime(ms));
 
 export const Chart = (props: Props) =>
   props.at.length === 0 ? (
@@ -73,28 +73,28 @@ export const Chart = (props: Props) =>
       <figcaption>
         <strong>{props.title}</strong>
       </figcaption>
-      <Empty>Nothing yet.</Empty>
+      <Empty>No data yet.</Empty>
     </figure>
   ) : (
-    <Drawn {...props} />
+    <Plot {...props} />
   );
 
-function Drawn({ title, unit, at, lines, isClose = false }: Props) {
-  const place = useRef<HTMLDivElement>(null);
+function Plot({ title, unit, at, lines, fitToData = false }: Props) {
+  const container = useRef<HTMLDivElement>(null);
   const plot = useRef<UPlot | null>(null);
   const id = useId();
-  const isDark = useSyncExternalStore(listen, () => dark.matches);
-  const [chosen, setChosen] = useState<number | null>(null);
+  const isDark = useSyncExternalStore(subscribe, () => dark.matches);
+  const [selected, setSelected] = useState<number | null>(null);
   const [isTable, setTable] = useState(false);
   const shape = lines.map((line) => `${line.label}${line.low ? '~' : ''}`).join('\n');
-  const data = useMemo(() => [at.map((ms) => ms / 1000), ...drawn(lines).data] as AlignedData, [at, lines]);
+  const data = useMemo(() => [at.map((ms) => ms / 1000), ...buildSeries(lines).data] as AlignedData, [at, lines]);
   const latest = useRef({ data, lines });
   useEffect(() => {
     latest.current = { data, lines };
     plot.current?.setData(data);
   }, [data, lines]);
   useEffect(() => {
-    const { current } = place;
+    const { current } = container;
     if (!current) return;
     const style = getComputedStyle(document.documentElement);
     const axis = {
@@ -103,7 +103,7 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
       ticks: { show: false },
       font: '11px system-ui, sans-serif',
     };
-    const { series, bands } = drawn(latest.current.lines);
+    const { series, bands } = buildSeries(latest.current.lines);
     const options: Options = {
       width: current.clientWidth,
       height: HEIGHT,
@@ -112,36 +112,36 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false } },
       scales: {
-        // Around a single point the library would draw years.
-        x: { range: (_, min, max) => (latest.current.data[0].length > 1 ? [min, max] : [min - ALONE_SECS, min + ALONE_SECS]) },
-        y: isClose ? {} : { range: (_, min, max) => [Math.min(0, min), max > 0 ? max * 1.1 : 1] },
+        // For a single point, uPlot would choose a range of several years.
+        x: { range: (_, min, max) => (latest.current.data[0].length > 1 ? [min, max] : [min - SINGLE_POINT_SECS, min + SINGLE_POINT_SECS]) },
+        y: fitToData ? {} : { range: (_, min, max) => [Math.min(0, min), max > 0 ? max * 1.1 : 1] },
       },
       axes: [{ ...axis, size: 26, values: (_, splits) => splits.map((secs) => label(secs, splits[0] ?? 0, splits.at(-1) ?? 0)) }, { ...axis, size: (_, labels) => axisWidth(labels), values: (_, splits) => ticks(splits) }],
-      hooks: { setCursor: [({ cursor }) => setChosen(cursor.idx ?? null)] },
+      hooks: { setCursor: [({ cursor }) => setSelected(cursor.idx ?? null)] },
     };
-    const made = new UPlot(options, latest.current.data, current);
-    plot.current = made;
-    const fit = new ResizeObserver(() => made.setSize({ width: current.clientWidth, height: HEIGHT }));
+    const created = new UPlot(options, latest.current.data, current);
+    plot.current = created;
+    const fit = new ResizeObserver(() => created.setSize({ width: current.clientWidth, height: HEIGHT }));
     fit.observe(current);
     return () => {
       fit.disconnect();
-      made.destroy();
+      created.destroy();
       plot.current = null;
     };
-  }, [shape, isClose, isDark]);
+  }, [shape, fitToData, isDark]);
 
   const last = at.length - 1;
-  const shown = chosen !== null && chosen <= last ? chosen : last;
-  const said = (line: Line, at: number) => {
+  const shown = selected !== null && selected <= last ? selected : last;
+  const describePoint = (line: Line, at: number) => {
     const value = line.values[at];
-    return `${line.label}: ${value === null || value === undefined ? '–' : `${(isClose ? precise : number)(value)} ${unit}`}`;
+    return `${line.label}: ${value === null || value === undefined ? '–' : `${(fitToData ? precise : number)(value)} ${unit}`}`;
   };
   const move = (event: KeyboardEvent) => {
     const steps: Record<string, number> = { ArrowLeft: -1, ArrowRight: 1, Home: -last, End: last };
     const step = steps[event.key];
     if (step === undefined) return;
     event.preventDefault();
-    setChosen(Math.min(last, Math.max(0, shown + step)));
+    setSelected(Math.min(last, Math.max(0, shown + step)));
   };
   return (
     <figure className="chart" aria-labelledby={id}>
@@ -150,33 +150,33 @@ function Drawn({ title, unit, at, lines, isClose = false }: Props) {
         <span className="values">
           {lines.map((line, at) => (
             <span key={line.label}>
-              <i style={{ background: `var(${COLOURS[at % COLOURS.length] ?? ''})` }} /> {said(line, shown)}
+              <i style={{ background: `var(${COLOURS[at % COLOURS.length] ?? ''})` }} /> {describePoint(line, shown)}
             </span>
           ))}
-          <span className="dim">{when(at[shown] ?? 0)}</span>
+          <span className="dim">{formatTime(at[shown] ?? 0)}</span>
         </span>
         <button type="button" className="quiet" onClick={() => setTable(!isTable)} aria-expanded={isTable}>
-          {isTable ? 'As a picture' : 'As a table'}
+          {isTable ? 'Show chart' : 'Show table'}
         </button>
       </figcaption>
       <div
-        ref={place}
+        ref={container}
         hidden={isTable}
         role="slider"
         tabIndex={0}
-        aria-label={`${title}, point by point`}
+        aria-label={`${title}, data points`}
         aria-valuemin={0}
         aria-valuemax={last}
         aria-valuenow={shown}
-        aria-valuetext={`${when(at[shown] ?? 0)}, ${lines.map((line) => said(line, shown)).join(', ')}`}
+        aria-valuetext={`${formatTime(at[shown] ?? 0)}, ${lines.map((line) => describePoint(line, shown)).join(', ')}`}
         onKeyDown={move}
       />
-      {isTable && <Points title={title} unit={unit} at={at} lines={lines} isClose={isClose} />}
+      {isTable && <DataTable title={title} unit={unit} at={at} lines={lines} fitToData={fitToData} />}
     </figure>
   );
 }
 
-const Points = ({ title, unit, at, lines, isClose }: Props) => (
+const DataTable = ({ title, unit, at, lines, fitToData }: Props) => (
   <div className="table" tabIndex={0} role="region" aria-label={title}>
     <table>
       <thead>
@@ -193,10 +193,10 @@ const Points = ({ title, unit, at, lines, isClose }: Props) => (
         {at
           .map((ms, row) => (
             <tr key={ms}>
-              <td>{when(ms)}</td>
+              <td>{formatTime(ms)}</td>
               {lines.map(({ label, values }) => (
                 <td key={label} className="figure">
-                  {values[row] === null || values[row] === undefined ? '–' : (isClose ? precise : number)(values[row])}
+                  {values[row] === null || values[row] === undefined ? '–' : (fitToData ? precise : number)(values[row])}
                 </td>
               ))}
             </tr>

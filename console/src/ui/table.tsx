@@ -1,4 +1,4 @@
-/** Rows of anything: a real table, of which only what is in sight is drawn. */
+/** A virtualized HTML table: long lists render only the visible rows. */
 
 import type { ReactNode, UIEvent } from 'react';
 import { useState } from 'react';
@@ -8,21 +8,21 @@ import { Empty } from './basics';
 export interface Column<T> {
   title: string;
   cell: (row: T) => ReactNode;
-  /** Figures stand below each other. */
-  isFigure?: boolean;
+  /** Right-align the column. */
+  isNumeric?: boolean;
 }
 
 interface Props<T> {
-  /** Says what the rows are, for who does not see them. */
+  /** The accessible name of the table. */
   label: string;
   columns: Column<T>[];
   rows: T[];
   id: (row: T) => string;
-  /** What is said when there are none. */
+  /** Shown when there are no rows. */
   empty: ReactNode;
-  /** There are more: asked for when the end comes in sight. */
+  /** Loads the next page. Called when the user scrolls near the end. */
   more?: (() => void) | undefined;
-  /** A few rows of sentences: each is as high as it needs. */
+  /** For short tables of wrapping text: rows have variable height. */
   isProse?: boolean;
 }
 
@@ -30,33 +30,33 @@ interface Props<T> {
 export const emptyText = ({ problem, isLoading }: { problem?: unknown; isLoading: boolean }, none: string) =>
   problem ? 'Unknown: the request failed.' : isLoading ? 'Loading …' : none;
 
-/** As the style sheet has it. */
+/** Must match the row height in `style.css`. */
 const ROW_PX = 38;
-/** Rows drawn beyond both ends of what is in sight. */
-const SPARE = 12;
-/** Up to here everything is drawn: the page's own search finds it. */
+/** Extra rows rendered above and below the viewport. */
+const OVERSCAN_ROWS = 12;
+/** Tables up to this size are rendered completely, so that the browser's search finds every row. */
 const ALL_MAX = 200;
 
 export function Table<T>({ label, columns, rows, id, empty, more, isProse = false }: Props<T>) {
-  const [sight, setSight] = useState({ top: 0, height: 900 });
+  const [viewport, setViewport] = useState({ top: 0, height: 900 });
   const scroll = (event: UIEvent<HTMLDivElement>) => {
     const { scrollTop, clientHeight, scrollHeight } = event.currentTarget;
     const top = Math.floor(scrollTop / ROW_PX) * ROW_PX;
-    if (top !== sight.top || clientHeight !== sight.height) setSight({ top, height: clientHeight });
+    if (top !== viewport.top || clientHeight !== viewport.height) setViewport({ top, height: clientHeight });
     if (scrollHeight - scrollTop < 2 * clientHeight) more?.();
   };
   // An empty page with a cursor does not mean that there are no rows.
   if (rows.length === 0 && !more) return <Empty>{empty}</Empty>;
   const isAll = isProse || rows.length <= ALL_MAX;
-  const first = isAll ? 0 : Math.max(0, sight.top / ROW_PX - SPARE);
-  const last = isAll ? rows.length : Math.min(rows.length, (sight.top + sight.height) / ROW_PX + SPARE);
+  const first = isAll ? 0 : Math.max(0, viewport.top / ROW_PX - OVERSCAN_ROWS);
+  const last = isAll ? rows.length : Math.min(rows.length, (viewport.top + viewport.height) / ROW_PX + OVERSCAN_ROWS);
   return (
     <div className={isProse ? 'table prose' : 'table'} onScroll={scroll} tabIndex={0} role="region" aria-label={label}>
       <table aria-rowcount={rows.length + 1}>
         <thead>
           <tr>
-            {columns.map(({ title, isFigure }) => (
-              <th key={title} scope="col" className={isFigure ? 'figure' : undefined}>
+            {columns.map(({ title, isNumeric }) => (
+              <th key={title} scope="col" className={isNumeric ? 'figure' : undefined}>
                 {title}
               </th>
             ))}
@@ -66,8 +66,8 @@ export function Table<T>({ label, columns, rows, id, empty, more, isProse = fals
           <Gap rows={first} />
           {rows.slice(first, last).map((row, at) => (
             <tr key={id(row)} aria-rowindex={first + at + 2}>
-              {columns.map(({ title, cell, isFigure }) => (
-                <td key={title} className={isFigure ? 'figure' : undefined}>
+              {columns.map(({ title, cell, isNumeric }) => (
+                <td key={title} className={isNumeric ? 'figure' : undefined}>
                   {cell(row)}
                 </td>
               ))}

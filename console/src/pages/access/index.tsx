@@ -1,6 +1,6 @@
-/** Who may do what: people and programs, tenants, back ends, devices that register themselves. */
+/** Access control: tokens, tenants, shared access policies and enrollment groups. */
 
-import { useMay } from '../../session';
+import { usePermissions } from '../../session';
 import { View } from '../../ui/basics';
 import { Enrollments } from './enrollments';
 import { Policies } from './policies';
@@ -8,13 +8,13 @@ import { Tenants } from './tenants';
 import { Tokens } from './tokens';
 
 export function Access() {
-  const may = useMay();
+  const can = usePermissions();
   return (
-    <View title="Access" asked={{ path: '/api/v1/tokens' }} command="holdfast token list">
+    <View title="Access" apiRequest={{ path: '/api/v1/tokens' }} command="holdfast token list">
       <Tokens />
-      {may('tenants:read') && <Tenants />}
+      {can('tenants:read') && <Tenants />}
       <Policies />
-      {may('credentials:manage') && <Enrollments />}
+      {can('credentials:manage') && <Enrollments />}
     </View>
   );
 }

@@ -1,104 +1,104 @@
-/** Shared access policies, by which back ends sign in that were written for Azure. */
+/** Shared access policies, which authenticate applications written for Azure IoT Hub. */
 
 import { useState } from 'react';
 
-import { ask, part } from '../../api/ask';
-import { useAsk } from '../../api/hooks';
+import { encodeSegment, request } from '../../api/client';
+import { useQuery } from '../../api/hooks';
 import type { Page, Policy } from '../../api/types';
-import { useMay } from '../../session';
-import { Action, Ago, Check, Dialog, Empty, Field, FormDialog, Panel, Request, Secrets, Trouble, typed } from '../../ui/basics';
+import { usePermissions } from '../../session';
+import { Action, Checkbox, Dialog, Empty, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime, RequestCommands, Secrets } from '../../ui/basics';
 import type { Column } from '../../ui/table';
 import { Table } from '../../ui/table';
 
 const PATH = '/api/v1/policies';
 const RIGHTS = {
   RegistryRead: 'read devices',
-  RegistryReadWrite: 'register and change devices',
+  RegistryReadWrite: 'register and update devices',
   ServiceConnect: 'twins, messages and methods',
   DeviceConnect: 'connect as any device',
 };
 
-const pathOf = (name: string) => `${PATH}/${part(name)}`;
+const pathOf = (name: string) => `${PATH}/${encodeSegment(name)}`;
 
 export function Policies() {
-  const mayChange = useMay()('tokens:write');
-  const { body, problem, again } = useAsk<Page<Policy>>({ path: PATH }, 15_000);
-  const [isMaking, setMaking] = useState(false);
+  const canEdit = usePermissions()('tokens:write');
+  const { body, problem, refresh } = useQuery<Page<Policy>>({ path: PATH }, 15_000);
+  const [isCreating, setCreating] = useState(false);
   const [shown, setShown] = useState<Policy>();
-  const make = async (data: FormData) => {
+  const create = async (data: FormData) => {
     const rights = Object.keys(RIGHTS).filter((right) => data.has(right));
-    setShown((await ask<Policy>({ method: 'PUT', path: pathOf(typed(data, 'name')), body: { rights } })).body);
-    again();
+    setShown((await request<Policy>({ method: 'PUT', path: pathOf(formValue(data, 'name')), body: { rights } })).body);
+    refresh();
   };
-  const deeds: Column<Policy> = {
+  const actionsColumn: Column<Policy> = {
     title: 'Actions',
     cell: ({ name }) => (
       <>
-        <Action work={async () => setShown((await ask<Policy>({ path: `${pathOf(name)}/keys` })).body)}>
-          Keys<span className="unseen"> of {name}</span>
+        <Action action={async () => setShown((await request<Policy>({ path: `${pathOf(name)}/keys` })).body)}>
+          Keys<span className="visually-hidden"> for {name}</span>
         </Action>
         <Action
           className="danger"
-          work={() => ask({ method: 'DELETE', path: pathOf(name) }).then(again)}
-          sure={`Back ends and devices that use ${name} are disconnected and refused.`}
+          action={() => request({ method: 'DELETE', path: pathOf(name) }).then(refresh)}
+          confirmText={`Applications and devices that use ${name} will be disconnected and can no longer authenticate.`}
         >
-          Delete<span className="unseen"> {name}</span>
+          Delete<span className="visually-hidden"> {name}</span>
         </Action>
       </>
     ),
   };
   return (
     <Panel
-      title="Policies of back ends written for Azure"
-      beside={
-        mayChange && (
-          <button type="button" onClick={() => setMaking(true)}>
+      title="Shared access policies (Azure IoT Hub)"
+      headerActions={
+        canEdit && (
+          <button type="button" onClick={() => setCreating(true)}>
             New policy
           </button>
         )
       }
     >
-      <Trouble problem={problem} />
+      <ErrorMessage problem={problem} />
       {body && (
         <Table
           label="Policies"
           rows={body.items}
           id={({ name }) => name}
-          empty="There is no policy."
+          empty="No policies."
           columns={[
             { title: 'Policy', cell: ({ name }) => name },
-            { title: 'Rights', cell: ({ rights }) => rights.join(', ') },
-            { title: 'Made', cell: ({ created_at }) => <Ago at={created_at} /> },
-            ...(mayChange ? [deeds] : []),
+            { title: 'Permissions', cell: ({ rights }) => rights.join(', ') },
+            { title: 'Created', cell: ({ created_at }) => <RelativeTime at={created_at} /> },
+            ...(canEdit ? [actionsColumn] : []),
           ]}
         />
       )}
-      <Request asked={{ path: PATH }} command="holdfast policy list" />
-      {isMaking && (
-        <FormDialog title="New policy" doing="Create" close={() => setMaking(false)} work={make}>
-          <Field label="Name" hint="Azure's own, such as iothubowner or service, have their usual rights unless you choose some">
+      <RequestCommands apiRequest={{ path: PATH }} command="holdfast policy list" />
+      {isCreating && (
+        <FormDialog title="New policy" submitLabel="Create" close={() => setCreating(false)} action={create}>
+          <Field label="Name" hint="Built-in Azure names, such as iothubowner or service, get their default permissions if you select none">
             <input name="name" required spellCheck={false} autoCapitalize="off" />
           </Field>
           <fieldset>
-            <legend>Rights</legend>
+            <legend>Permissions</legend>
             {Object.entries(RIGHTS).map(([right, meaning]) => (
-              <Check key={right} name={right}>
+              <Checkbox key={right} name={right}>
                 {right} <small>{meaning}</small>
-              </Check>
+              </Checkbox>
             ))}
           </fieldset>
         </FormDialog>
       )}
-      {shown && !isMaking && <Keys policy={shown} set={setShown} />}
+      {shown && !isCreating && <Keys policy={shown} set={setShown} />}
     </Panel>
   );
 }
 
 function Keys({ policy, set }: { policy: Policy; set: (policy: Policy | undefined) => void }) {
   const { name, connection_string, primary_key, secondary_key } = policy;
-  const rotate = async (key: string) => set((await ask<Policy>({ method: 'POST', path: `${pathOf(name)}/rotate`, body: { key } })).body);
+  const rotate = async (key: string) => set((await request<Policy>({ method: 'POST', path: `${pathOf(name)}/rotate`, body: { key } })).body);
   return (
-    <Dialog title={`Keys of ${name}`} close={() => set(undefined)}>
+    <Dialog title={`Keys for ${name}`} close={() => set(undefined)}>
       <Secrets
         secrets={[
           ['Connection string', connection_string],
@@ -106,11 +106,11 @@ function Keys({ policy, set }: { policy: Policy; set: (policy: Policy | undefine
           ['Secondary key', secondary_key],
         ]}
       />
-      {!connection_string && <Empty>There is a connection string once the tenant has a host name.</Empty>}
+      {!connection_string && <Empty>A connection string is available only if the tenant has a host name.</Empty>}
       <footer>
         {['primary', 'secondary'].map((key) => (
-          <Action key={key} work={() => rotate(key)} sure={`Who uses the ${key} key of ${name} is disconnected and refused.`}>
-            Replace the {key} key
+          <Action key={key} action={() => rotate(key)} confirmText={`Clients that use the ${key} key of ${name} will be disconnected and can no longer authenticate with it.`}>
+            Rotate {key} key
           </Action>
         ))}
         <button type="button" className="main" onClick={() => set(undefined)}>

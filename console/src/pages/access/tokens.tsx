@@ -1,39 +1,39 @@
-/** Tokens of people and programs. */
+/** API tokens. */
 
 import { useState } from 'react';
 
-import { ask } from '../../api/ask';
-import { useAsk } from '../../api/hooks';
+import { request } from '../../api/client';
+import { useQuery } from '../../api/hooks';
 import type { ApiToken, Page } from '../../api/types';
 import { tenant } from '../../route';
-import { useMay, useSession } from '../../session';
-import { Action, Ago, Badge, Copy, Field, FormDialog, Panel, Trouble, typed } from '../../ui/basics';
+import { usePermissions, useSession } from '../../session';
+import { Action, Badge, Copy, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime } from '../../ui/basics';
 import { Table } from '../../ui/table';
 
 const ROLES = ['viewer', 'developer', 'operator', 'owner'];
 
 export function Tokens() {
-  const may = useMay();
+  const can = usePermissions();
   // Without a tenant in the request, the server creates a token for the whole cluster.
   const fixedTenant = useSession().tenant ?? tenant();
-  const { body, problem, again } = useAsk<Page<ApiToken>>({ path: '/api/v1/tokens' }, 15_000);
-  const [isMaking, setMaking] = useState(false);
-  const [made, setMade] = useState<ApiToken>();
+  const { body, problem, refresh } = useQuery<Page<ApiToken>>({ path: '/api/v1/tokens' }, 15_000);
+  const [isCreating, setCreating] = useState(false);
+  const [created, setCreated] = useState<ApiToken>();
   return (
     <Panel
       title="Tokens"
-      beside={
-        may('tokens:write') && (
-          <button type="button" onClick={() => setMaking(true)}>
+      headerActions={
+        can('tokens:write') && (
+          <button type="button" onClick={() => setCreating(true)}>
             New token
           </button>
         )
       }
     >
-      <Trouble problem={problem} />
-      {made?.token && (
+      <ErrorMessage problem={problem} />
+      {created?.token && (
         <p role="status">
-          The token of {made.name}, shown only now: <code>{made.token}</code> <Copy text={made.token} />
+          Token for {created.name} (shown only once): <code>{created.token}</code> <Copy text={created.token} />
         </p>
       )}
       {body && (
@@ -41,20 +41,20 @@ export function Tokens() {
           label="Tokens"
           rows={body.items}
           id={({ id }) => id}
-          empty="There is only the configured token."
+          empty="No tokens exist other than the one in the node configuration."
           columns={[
             { title: 'Name', cell: ({ name }) => name },
             { title: 'Role', cell: ({ role }) => (role === 'auditor' ? 'viewer' : role) },
             { title: 'Tenant', cell: ({ tenant }) => tenant ?? 'all' },
             { title: 'State', cell: ({ state }) => <Badge tone={state === 'valid' ? 'good' : 'plain'}>{state}</Badge> },
-            { title: 'Ends', cell: ({ expires_at }) => <Ago at={expires_at} /> },
+            { title: 'Expires', cell: ({ expires_at }) => <RelativeTime at={expires_at} /> },
             {
               title: 'Actions',
               cell: ({ id, name }) =>
-                may('tokens:write') && (
+                can('tokens:write') && (
                   <Action
-                    work={() => ask({ method: 'DELETE', path: `/api/v1/tokens/${id}` }).then(again)}
-                    sure={`Whoever uses ${name} is refused from then on.`}
+                    action={() => request({ method: 'DELETE', path: `/api/v1/tokens/${id}` }).then(refresh)}
+                    confirmText={`Clients that use ${name} will no longer be able to authenticate.`}
                   >
                     Revoke
                   </Action>
@@ -63,20 +63,20 @@ export function Tokens() {
           ]}
         />
       )}
-      {isMaking && (
+      {isCreating && (
         <FormDialog
           title="New token"
-          doing="Create"
-          close={() => setMaking(false)}
-          work={async (data) => {
-            const body = { name: typed(data, 'name'), role: typed(data, 'role'), ttl_secs: Number(typed(data, 'days')) * 86_400 };
-            const scope = typed(data, 'scope');
+          submitLabel="Create"
+          close={() => setCreating(false)}
+          action={async (data) => {
+            const body = { name: formValue(data, 'name'), role: formValue(data, 'role'), ttl_secs: Number(formValue(data, 'days')) * 86_400 };
+            const scope = formValue(data, 'scope');
             const headers = scope ? { 'Holdfast-Tenant': scope } : undefined;
-            setMade((await ask<ApiToken>({ method: 'POST', path: '/api/v1/tokens', body, headers })).body);
-            again();
+            setCreated((await request<ApiToken>({ method: 'POST', path: '/api/v1/tokens', body, headers })).body);
+            refresh();
           }}
         >
-          <Field label="Name" hint="Who or what uses it">
+          <Field label="Name" hint="The user or application that will use the token">
             <input name="name" required />
           </Field>
           <Field label="Role">
@@ -86,13 +86,13 @@ export function Tokens() {
               ))}
             </select>
           </Field>
-          <Field label="Valid for">
+          <Field label="Scope">
             <select name="scope">
-              <option value={fixedTenant || 'default'}>the tenant {fixedTenant || 'default'} only</option>
+              <option value={fixedTenant || 'default'}>tenant {fixedTenant || 'default'} only</option>
               {!fixedTenant && <option value="">all tenants and the cluster</option>}
             </select>
           </Field>
-          <Field label="Good for so many days">
+          <Field label="Expires after (days)">
             <input name="days" type="number" min={1} max={365} defaultValue={90} required />
           </Field>
         </FormDialog>

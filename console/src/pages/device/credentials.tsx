@@ -1,12 +1,12 @@
-/** What a device proves itself with. Looking is noted in the audit log, so it takes a click. */
+/** Device credentials. Reading them is audited, so they load only on request. */
 
 import { useState } from 'react';
 
-import { ask, part, word } from '../../api/ask';
+import { encodeSegment, request, shellQuote } from '../../api/client';
 import type { Device } from '../../api/types';
-import { Action, Copy, Empty, Facts, Panel, Request } from '../../ui/basics';
+import { Action, Copy, Empty, Panel, PropertyList, RequestCommands } from '../../ui/basics';
 
-interface Known {
+interface DeviceCredentials {
   type: string;
   primary_key?: string;
   secondary_key?: string;
@@ -15,28 +15,28 @@ interface Known {
 }
 
 const KINDS: Record<string, string> = {
-  keys: 'two keys',
-  thumbprints: 'a certificate of its own',
-  authority: 'a certificate of an authority',
-  none: 'nothing: who knows the id may connect, where the cluster allows it',
+  keys: 'symmetric keys',
+  thumbprints: 'certificate thumbprint',
+  authority: 'CA-signed certificate',
+  none: 'none (any client that knows the device ID can connect, if the cluster allows it)',
 };
 
 const label = (name: string) => name.replaceAll('_', ' ').replace(/^./, (first) => first.toUpperCase());
 
 export function Credentials({ device: { id, credentials } }: { device: Device }) {
-  const [known, setKnown] = useState<Known>();
-  const path = `/api/v1/devices/${part(id)}/credentials`;
-  const show = async () => setKnown((await ask<Known>({ path })).body);
+  const [loaded, setLoaded] = useState<DeviceCredentials>();
+  const path = `/api/v1/devices/${encodeSegment(id)}/credentials`;
+  const show = async () => setLoaded((await request<DeviceCredentials>({ path })).body);
   const rotate = async (key: string) =>
-    setKnown((await ask<Known>({ method: 'POST', path: `${path}/rotate`, body: { key } })).body);
-  const type = known?.type ?? credentials;
-  const secrets = Object.entries(known ?? {}).filter(([name]) => name !== 'type') as [string, string | null][];
+    setLoaded((await request<DeviceCredentials>({ method: 'POST', path: `${path}/rotate`, body: { key } })).body);
+  const type = loaded?.type ?? credentials;
+  const secrets = Object.entries(loaded ?? {}).filter(([name]) => name !== 'type') as [string, string | null][];
   return (
     <Panel title="Credentials">
-      <p>The device proves itself with {KINDS[type] ?? type}.</p>
-      {known ? (
-        <Facts
-          facts={secrets.map(([name, value]) => [
+      <p>Authentication: {KINDS[type] ?? type}.</p>
+      {loaded ? (
+        <PropertyList
+          properties={secrets.map(([name, value]) => [
             label(name),
             value ? (
               <span key={name}>
@@ -48,18 +48,18 @@ export function Credentials({ device: { id, credentials } }: { device: Device })
           ])}
         />
       ) : (
-        type !== 'none' && <Empty>Whoever looks at them is noted in the audit log.</Empty>
+        type !== 'none' && <Empty>Viewing credentials is recorded in the audit log.</Empty>
       )}
       <p className="bar">
-        {!known && type !== 'none' && <Action work={show}>Show</Action>}
+        {!loaded && type !== 'none' && <Action action={show}>Show</Action>}
         {type === 'keys' &&
           ['primary', 'secondary'].map((key) => (
-            <Action key={key} work={() => rotate(key)} sure={`Who uses the ${key} key of ${id} is disconnected and refused.`}>
-              Replace the {key} key
+            <Action key={key} action={() => rotate(key)} confirmText={`Clients that use the ${key} key of ${id} will be disconnected and can no longer authenticate with it.`}>
+              Rotate {key} key
             </Action>
           ))}
       </p>
-      <Request asked={{ path }} command={`holdfast device keys ${word(id)}`} />
+      <RequestCommands apiRequest={{ path }} command={`holdfast device keys ${shellQuote(id)}`} />
     </Panel>
   );
 }

@@ -1,14 +1,14 @@
-/** One device, with everything that is known of it. */
+/** The device page and its tabs. */
 
 import type { ReactNode } from 'react';
 
-import { ask, part, word } from '../../api/ask';
-import { useAsk } from '../../api/hooks';
-import type { Alarm, Device as Known, Page } from '../../api/types';
+import { encodeSegment, request, shellQuote } from '../../api/client';
+import { useQuery } from '../../api/hooks';
+import type { Alarm, Device as DeviceRecord, Page } from '../../api/types';
 import { plural } from '../../format';
-import { replace, to, useWord } from '../../route';
-import { useMay } from '../../session';
-import { Action, Ago, Badge, Facts, Trouble, View } from '../../ui/basics';
+import { replace, to, useQueryParam } from '../../route';
+import { usePermissions } from '../../session';
+import { Action, Badge, ErrorMessage, PropertyList, RelativeTime, View } from '../../ui/basics';
 import { emptyText } from '../../ui/table';
 import { AlarmTable } from '../alarms';
 import { AuditTable } from '../audit';
@@ -18,17 +18,17 @@ import { Methods } from './methods';
 import { RejectedMessages } from './rejected';
 import { Sessions } from './sessions';
 import { Telemetry } from './telemetry';
-import { TwinParts } from './twin';
+import { TwinSections } from './twin';
 
 interface Tab {
   name: string;
   label: string;
   needs?: string;
-  show: (device: Known) => ReactNode;
+  show: (device: DeviceRecord) => ReactNode;
 }
 
 const TABS: Tab[] = [
-  { name: '', label: 'Twin', show: (device) => <TwinParts device={device} /> },
+  { name: '', label: 'Twin', show: (device) => <TwinSections device={device} /> },
   { name: 'telemetry', label: 'Telemetry', show: (device) => <Telemetry device={device} /> },
   { name: 'messages', label: 'Messages', show: ({ id }) => <Messages id={id} /> },
   { name: 'rejected', label: 'Rejected', show: ({ id }) => <RejectedMessages id={id} /> },
@@ -44,28 +44,28 @@ const TABS: Tab[] = [
   { name: 'audit', label: 'Audit', needs: 'audit:read', show: ({ id }) => <AuditTable query={{ device: id }} /> },
 ];
 
-const OFTEN_MS = 3_000;
+const POLL_MS = 3_000;
 
 export function Device({ id }: { id: string }) {
-  const [chosen] = useWord('show');
-  const may = useMay();
-  const asked = { path: `/api/v1/devices/${part(id)}` };
-  const { body: device, problem, again } = useAsk<Known>(asked, OFTEN_MS);
-  const tabs = TABS.filter(({ needs }) => !needs || may(needs));
-  const tab = tabs.find(({ name }) => name === chosen) ?? tabs[0];
+  const [tabName] = useQueryParam('show');
+  const can = usePermissions();
+  const apiRequest = { path: `/api/v1/devices/${encodeSegment(id)}` };
+  const { body: device, problem, refresh } = useQuery<DeviceRecord>(apiRequest, POLL_MS);
+  const tabs = TABS.filter(({ needs }) => !needs || can(needs));
+  const tab = tabs.find(({ name }) => name === tabName) ?? tabs[0];
   const isOn = device?.connection.state === 'connected';
   return (
     <View
       title={id}
-      beside={device && <Badge tone={isOn ? 'good' : 'plain'}>{device.connection.state}</Badge>}
-      asked={asked}
-      command={`holdfast device get ${word(id)}`}
+      headerActions={device && <Badge tone={isOn ? 'good' : 'plain'}>{device.connection.state}</Badge>}
+      apiRequest={apiRequest}
+      command={`holdfast device show ${shellQuote(id)}`}
       problem={problem}
     >
       {device && (
         <>
-          <Known device={device} again={again} />
-          <nav className="tabs" aria-label={`Parts of ${id}`}>
+          <DeviceSummary device={device} refresh={refresh} />
+          <nav className="tabs" aria-label={`Tabs for ${id}`}>
             {tabs.map(({ name, label }) => (
               <a key={name} href={to(['devices', id], { show: name })} aria-current={name === tab?.name && 'page'}>
                 {label}
@@ -79,45 +79,45 @@ export function Device({ id }: { id: string }) {
   );
 }
 
-function Known({ device, again }: { device: Known; again: () => void }) {
-  const may = useMay();
+function DeviceSummary({ device, refresh }: { device: DeviceRecord; refresh: () => void }) {
+  const can = usePermissions();
   const { id, status, connection, telemetry, gateway, enrollment } = device;
-  const path = `/api/v1/devices/${part(id)}`;
-  const set = (status: string) => ask({ method: 'PATCH', path, body: { status } }).then(again);
+  const path = `/api/v1/devices/${encodeSegment(id)}`;
+  const set = (status: string) => request({ method: 'PATCH', path, body: { status } }).then(refresh);
   const remove = async () => {
-    await ask({ method: 'DELETE', path });
+    await request({ method: 'DELETE', path });
     replace(to(['devices']));
   };
   const stored = telemetry.last_seq === 0 ? 0 : telemetry.last_seq - telemetry.first_seq + 1;
   return (
     <>
-      <Facts
-        facts={[
+      <PropertyList
+        properties={[
           ['Status', status === 'disabled' ? <Badge tone="warn">disabled</Badge> : status],
           ...(connection.since
             ? [
-                [connection.state === 'connected' ? 'Connected' : 'Offline', <Ago key="since" at={connection.since} />],
-                ['By', `${connection.protocol ?? '–'} at node ${connection.node ?? '–'}`],
+                [connection.state === 'connected' ? 'Connected' : 'Offline', <RelativeTime key="since" at={connection.since} />],
+                ['Connection', `${connection.protocol ?? '–'} on node ${connection.node ?? '–'}`],
               ]
             : []),
-          ['Last message', <Ago key="last" at={telemetry.last_at} />],
+          ['Last message', <RelativeTime key="last" at={telemetry.last_at} />],
           ['Stored', plural(stored, 'message')],
           ...(gateway ? [['Gateway', <a key="gateway" href={to(['devices', gateway])}>{gateway}</a>]] : []),
-          ...(enrollment ? [['Enrolled by', enrollment]] : []),
+          ...(enrollment ? [['Enrollment group', enrollment]] : []),
           ['Shard', device.shard],
-          ['Registered', <Ago key="created" at={device.created_at} />],
+          ['Registered', <RelativeTime key="created" at={device.created_at} />],
         ] as [string, ReactNode][]}
       />
-      {may('devices:write') && (
+      {can('devices:write') && (
         <p className="bar">
           {status === 'enabled' ? (
-            <Action work={() => set('disabled')} sure={`${id} is disconnected, and refused until it is enabled again.`}>
+            <Action action={() => set('disabled')} confirmText={`${id} will be disconnected and cannot reconnect until it is enabled.`}>
               Disable
             </Action>
           ) : (
-            <Action work={() => set('enabled')}>Enable</Action>
+            <Action action={() => set('enabled')}>Enable</Action>
           )}
-          <Action className="danger" work={remove} sure={`This deletes ${id} with its twin, its credentials and ${plural(stored, 'stored message')}.`}>
+          <Action className="danger" action={remove} confirmText={`This deletes ${id} with its twin, its credentials and ${plural(stored, 'stored message')}.`}>
             Delete
           </Action>
         </p>
@@ -128,14 +128,14 @@ function Known({ device, again }: { device: Known; again: () => void }) {
 
 function Alarms({ id }: { id: string }) {
   const query = { where: `id = '${id.replaceAll("'", "''")}'` };
-  const open = useAsk<Page<Alarm>>({ path: '/api/v1/alarms', query }, OFTEN_MS);
-  const over = useAsk<Page<Alarm>>({ path: '/api/v1/alarms', query: { ...query, state: 'cleared', from: '-30d' } }, 15_000);
-  const rows = [...(open.body?.items ?? []), ...(over.body?.items ?? [])];
-  const state = { problem: open.problem ?? over.problem, isLoading: open.isLoading || over.isLoading };
+  const open = useQuery<Page<Alarm>>({ path: '/api/v1/alarms', query }, POLL_MS);
+  const cleared = useQuery<Page<Alarm>>({ path: '/api/v1/alarms', query: { ...query, state: 'cleared', from: '-30d' } }, 15_000);
+  const rows = [...(open.body?.items ?? []), ...(cleared.body?.items ?? [])];
+  const state = { problem: open.problem ?? cleared.problem, isLoading: open.isLoading || cleared.isLoading };
   return (
     <>
-      <Trouble problem={state.problem} />
-      <AlarmTable rows={rows} empty={emptyText(state, 'No alarm in the last 30 days.')} />
+      <ErrorMessage problem={state.problem} />
+      <AlarmTable rows={rows} empty={emptyText(state, 'There are no alarms in the last 30 days.')} />
     </>
   );
 }

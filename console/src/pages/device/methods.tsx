@@ -1,39 +1,39 @@
-/** Calls a device, and shows what it answers. */
+/** Invokes a direct method and shows the response. */
 
 import { useState } from 'react';
 
-import type { Asked } from '../../api/ask';
-import { ask, part, word } from '../../api/ask';
-import { useDo } from '../../api/hooks';
+import type { ApiRequest } from '../../api/client';
+import { encodeSegment, request, shellQuote } from '../../api/client';
+import { useAction } from '../../api/hooks';
 import { parseField, parseOrText } from '../../api/json';
 import type { Device, Json } from '../../api/types';
-import { Badge, Empty, Field, Panel, Request, Trouble } from '../../ui/basics';
+import { Badge, Empty, ErrorMessage, Field, Panel, RequestCommands } from '../../ui/basics';
 
-interface Called {
+interface MethodResult {
   name: string;
   status: number;
   payload: Json;
 }
 
 export function Methods({ device: { id, connection } }: { device: Device }) {
-  const [answer, setAnswer] = useState<Called>();
+  const [result, setResult] = useState<MethodResult>();
   const [name, setName] = useState('reboot');
   const [text, setText] = useState('');
-  const asked: Asked = {
+  const apiRequest: ApiRequest = {
     method: 'POST',
-    path: `/api/v1/devices/${part(id)}/methods/${part(name)}`,
+    path: `/api/v1/devices/${encodeSegment(id)}/methods/${encodeSegment(name)}`,
     body: text.trim() ? { payload: parseOrText(text) } : {},
   };
-  const call = useDo(async () => {
-    setAnswer(undefined);
+  const call = useAction(async () => {
+    setResult(undefined);
     // A typo must not reach the device as a string.
     if (text.trim()) parseField('The payload', text);
-    const { body } = await ask<{ status: number; payload: Json }>(asked);
-    setAnswer({ name, ...body });
+    const { body } = await request<{ status: number; payload: Json }>(apiRequest);
+    setResult({ name, ...body });
   });
   return (
     <Panel title="Call a method">
-      {connection.state !== 'connected' && <Empty>The device is offline: a call reaches connected devices only.</Empty>}
+      {connection.state !== 'connected' && <Empty>The device is offline. Methods can be called only on connected devices.</Empty>}
       <form
         className="stack"
         onSubmit={(event) => {
@@ -44,7 +44,7 @@ export function Methods({ device: { id, connection } }: { device: Device }) {
         <Field label="Method">
           <input required value={name} onChange={(event) => setName(event.target.value)} spellCheck={false} />
         </Field>
-        <Field label="Payload" hint="JSON, or nothing">
+        <Field label="Payload" hint="JSON (optional)">
           <textarea rows={3} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} />
         </Field>
         <footer>
@@ -53,19 +53,19 @@ export function Methods({ device: { id, connection } }: { device: Device }) {
           </button>
         </footer>
       </form>
-      <Trouble problem={call.problem} />
+      <ErrorMessage problem={call.problem} />
       <div aria-live="polite">
-        {answer && (
+        {result && (
           <>
             <p>
-              {answer.name} answered{' '}
-              <Badge tone={answer.status < 300 ? 'good' : 'warn'}>with status {answer.status}</Badge>
+              {result.name} returned{' '}
+              <Badge tone={result.status < 300 ? 'good' : 'warn'}>status {result.status}</Badge>
             </p>
-            <pre tabIndex={0}>{JSON.stringify(answer.payload, null, 2)}</pre>
+            <pre tabIndex={0}>{JSON.stringify(result.payload, null, 2)}</pre>
           </>
         )}
       </div>
-      <Request asked={asked} command={`holdfast device invoke ${word(id)} ${word(name)}${text.trim() && ` --payload ${word(text.trim())}`}`} />
+      <RequestCommands apiRequest={apiRequest} command={`holdfast device invoke ${shellQuote(id)} ${shellQuote(name)}${text.trim() && ` --payload ${shellQuote(text.trim())}`}`} />
     </Panel>
   );
 }

@@ -1,10 +1,10 @@
 /** Messages of a device that were permanently rejected. */
 
-import { ask, part } from '../../api/ask';
-import { useAsk } from '../../api/hooks';
+import { encodeSegment, request } from '../../api/client';
+import { useQuery } from '../../api/hooks';
 import { plural } from '../../format';
-import { useMay } from '../../session';
-import { Action, Ago, Panel, Trouble } from '../../ui/basics';
+import { usePermissions } from '../../session';
+import { Action, ErrorMessage, Panel, RelativeTime } from '../../ui/basics';
 import { emptyText, Table } from '../../ui/table';
 
 const REFRESH_MS = 3_000;
@@ -20,19 +20,19 @@ interface RejectedMessage {
 }
 
 export function RejectedMessages({ id }: { id: string }) {
-  const may = useMay();
-  const path = `/api/v1/devices/${part(id)}/rejected`;
-  const list = useAsk<{ items: RejectedMessage[]; total: number }>({ path }, REFRESH_MS);
+  const can = usePermissions();
+  const path = `/api/v1/devices/${encodeSegment(id)}/rejected`;
+  const list = useQuery<{ items: RejectedMessage[]; total: number }>({ path }, REFRESH_MS);
   const total = list.body?.total ?? 0;
   return (
     <>
-      <Trouble problem={list.problem} />
+      <ErrorMessage problem={list.problem} />
       <Panel
         title={total > 0 ? `Rejected messages (${total} in total)` : 'Rejected messages'}
-        beside={
+        headerActions={
           total > 0 &&
-          may('messages:write') && (
-            <Action work={() => ask({ method: 'DELETE', path }).then(list.again)} sure={`This deletes the record of ${plural(total, 'rejected message')} of ${id}.`}>
+          can('messages:write') && (
+            <Action action={() => request({ method: 'DELETE', path }).then(list.refresh)} confirmText={`This deletes the record of ${plural(total, 'rejected message')} of ${id}.`}>
               Clear
             </Action>
           )
@@ -42,13 +42,13 @@ export function RejectedMessages({ id }: { id: string }) {
           label="Rejected messages"
           rows={[...(list.body?.items ?? [])].reverse()}
           id={({ number }) => String(number)}
-          empty={emptyText(list, 'No message of this device was rejected.')}
+          empty={emptyText(list, 'No rejected messages.')}
           columns={[
-            { title: 'Time', cell: ({ at }) => <Ago at={at} /> },
+            { title: 'Time', cell: ({ at }) => <RelativeTime at={at} /> },
             { title: 'Topic', cell: ({ topic }) => <code>{topic}</code> },
             { title: 'Reason', cell: ({ reason, detail }) => `${reason}: ${detail}` },
-            { title: 'Bytes', cell: ({ payload_bytes }) => payload_bytes, isFigure: true },
-            { title: 'Start of the payload', cell: ({ payload_start }) => <code>{payload_start}</code> },
+            { title: 'Bytes', cell: ({ payload_bytes }) => payload_bytes, isNumeric: true },
+            { title: 'Payload preview', cell: ({ payload_start }) => <code>{payload_start}</code> },
           ]}
         />
       </Panel>

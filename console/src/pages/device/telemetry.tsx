@@ -1,66 +1,66 @@
-/** What a device sends: as lines over time, and message by message as it comes. */
+/** Device telemetry: charts and a live list of messages. */
 
 import { useDeferredValue, useEffect, useMemo, useState } from 'react';
 
-import { part, word } from '../../api/ask';
+import { encodeSegment, shellQuote } from '../../api/client';
 import { follow } from '../../api/events';
-import { useAsk } from '../../api/hooks';
+import { useQuery } from '../../api/hooks';
 import { isNumber } from '../../api/json';
 import type { Device, Json, Page, Series, Telemetry as Message } from '../../api/types';
-import { moment, short } from '../../format';
-import { useWord } from '../../route';
-import { Choice, Empty, Panel, Request, Trouble } from '../../ui/basics';
+import { dateTime, short } from '../../format';
+import { useQueryParam } from '../../route';
+import { Empty, ErrorMessage, Panel, RequestCommands, Select } from '../../ui/basics';
 import { Chart } from '../../ui/chart';
 import { emptyText, Table } from '../../ui/table';
-import { leaves, pick } from '../../ui/where';
+import { leaves, pick } from '../../ui/device-filter';
 
-const SPANS = [
-  ['-15m', '15 minutes'],
-  ['-2h', '2 hours'],
-  ['-24h', 'a day'],
-  ['-7d', 'a week'],
-  ['-30d', '30 days'],
+const TIME_RANGES = [
+  ['-15m', 'last 15 minutes'],
+  ['-2h', 'last 2 hours'],
+  ['-24h', 'last 24 hours'],
+  ['-7d', 'last 7 days'],
+  ['-30d', 'last 30 days'],
 ] as const;
 
 const TIMES = [
-  ['stored', 'when stored'],
+  ['stored', 'ingestion time'],
   ['device', 'device time'],
 ] as const;
 
 const POINTS = 300;
 const LINES_MAX = 6;
-const OFTEN_MS = 5_000;
-/** For a day and more: each picture reads all its messages, and a point stands for minutes. */
-const SELDOM_MS = 60_000;
+const POLL_MS = 5_000;
+/** For ranges of a day or more: each query reads every message, and one point covers several minutes. */
+const SLOW_POLL_MS = 60_000;
 const MESSAGES = 100;
-/** A burst is one change of the page. */
-const GATHER_MS = 500;
+/** Live messages are batched, so that a burst causes one render. */
+const BATCH_MS = 500;
 
 export function Telemetry({ device }: { device: Device }) {
   const { id } = device;
-  const [span, setSpan] = useWord('span', '-2h');
-  const [value, setValue] = useWord('value');
-  const [time, setTime] = useWord('time', 'stored');
+  const [span, setSpan] = useQueryParam('span', '-2h');
+  const [value, setValue] = useQueryParam('value');
+  const [time, setTime] = useQueryParam('time', 'stored');
   const { rows, isLoading, problem } = useLatest(device);
-  // The series are asked for before the table is drawn.
+  // Deferring the table lets the series request start first.
   const drawn = useDeferredValue(rows);
   const known = useMemo(() => numbers(rows), [rows]);
   const values = (value ? value.split(',') : known).slice(0, LINES_MAX);
   const query = { device: id, value: values, from: span, points: POINTS, time };
-  const asked = { path: '/api/v1/telemetry-series', query };
-  const series = useAsk<{ series: Series[] }>(values.length > 0 ? asked : null, span.endsWith('d') || span === '-24h' ? SELDOM_MS : OFTEN_MS);
-  const command = `holdfast device series ${word(id)} --value ${word(values.join(','))} --from ${span}${time === 'stored' ? '' : ` --time ${word(time)}`}`;
+  const apiRequest = { path: '/api/v1/telemetry-series', query };
+  const series = useQuery<{ series: Series[] }>(values.length > 0 ? apiRequest : null, span.endsWith('d') || span === '-24h' ? SLOW_POLL_MS : POLL_MS);
+  const command = `holdfast device series ${shellQuote(id)} --value ${shellQuote(values.join(','))} --from ${span}${time === 'stored' ? '' : ` --time ${shellQuote(time)}`}`;
   return (
     <>
       <p className="bar">
-        <Choice label="The last" value={span} among={SPANS} set={setSpan} />
-        <Choice label="Time" value={time} among={TIMES} set={setTime} />
+        <Select label="Time range" value={span} options={TIME_RANGES} set={setSpan} />
+        <Select label="Timestamp" value={time} options={TIMES} set={setTime} />
         {known.length > 1 && (
-          <Choice label="Value" value={value} among={[['', 'all'], ...known.map((path) => [path, path] as const)]} set={setValue} />
+          <Select label="Value" value={value} options={[['', 'all'], ...known.map((path) => [path, path] as const)]} set={setValue} />
         )}
       </p>
-      <Trouble problem={problem ?? series.problem} />
-      {!isLoading && !problem && values.length === 0 && <Empty>The last messages hold no numbers.</Empty>}
+      <ErrorMessage problem={problem ?? series.problem} />
+      {!isLoading && !problem && values.length === 0 && <Empty>The latest messages contain no numeric values.</Empty>}
       {values.length > 0 && !series.body && !series.problem && <Empty>Loading …</Empty>}
       <div className="charts">
         {series.body?.series.map((line) => (
@@ -68,7 +68,7 @@ export function Telemetry({ device }: { device: Device }) {
             key={line.value}
             title={line.value}
             unit=""
-            isClose
+            fitToData
             at={line.points.map(({ at }) => Date.parse(at))}
             lines={[
               {
@@ -81,16 +81,16 @@ export function Telemetry({ device }: { device: Device }) {
           />
         ))}
       </div>
-      {values.length > 0 && <Request asked={asked} command={command} />}
-      <Panel title="Messages, the newest first">
+      {values.length > 0 && <RequestCommands apiRequest={apiRequest} command={command} />}
+      <Panel title="Latest messages">
         <Table
           label="Messages"
           rows={drawn}
           id={({ seq }) => String(seq)}
-          empty={emptyText({ problem, isLoading: isLoading || rows.length > 0 }, 'It has sent nothing yet.')}
+          empty={emptyText({ problem, isLoading: isLoading || rows.length > 0 }, 'No telemetry yet.')}
           columns={[
-            { title: 'Number', cell: ({ seq }) => seq, isFigure: true },
-            { title: 'Stored', cell: ({ enqueued_at }) => moment(enqueued_at) },
+            { title: 'Sequence', cell: ({ seq }) => seq, isNumeric: true },
+            { title: 'Stored', cell: ({ enqueued_at }) => dateTime(enqueued_at) },
             { title: 'Stream', cell: ({ stream }) => stream || 'default' },
             { title: 'Body', cell: ({ body, body_base64 }) => <code>{short(body ?? body_base64)}</code> },
           ]}
@@ -100,7 +100,7 @@ export function Telemetry({ device }: { device: Device }) {
   );
 }
 
-/** Places of numbers in the last messages. */
+/** The paths of numeric and boolean values in the latest messages. */
 export function numbers(messages: Message[]): string[] {
   const isNumeric = (value: Json | undefined) => isNumber(value) || typeof value === 'boolean';
   const paths = messages.slice(0, 20).flatMap(({ body }) => {
@@ -111,29 +111,29 @@ export function numbers(messages: Message[]): string[] {
 }
 
 const latest = (id: string, last: number) => ({
-  path: `/api/v1/devices/${part(id)}/telemetry`,
+  path: `/api/v1/devices/${encodeSegment(id)}/telemetry`,
   query: { after_seq: Math.max(0, last - MESSAGES), limit: MESSAGES },
 });
 
-/** The last messages, and each that comes. */
+/** The latest stored messages, merged with the live stream. */
 function useLatest({ id, telemetry }: Device) {
   const [last] = useState(telemetry.last_seq);
-  const stored = useAsk<Page<Message>>(latest(id, last));
+  const stored = useQuery<Page<Message>>(latest(id, last));
   const [live, setLive] = useState<Message[]>([]);
   useEffect(() => {
-    const over = new AbortController();
+    const controller = new AbortController();
     let waiting: Message[] = [];
     const timer = setInterval(() => {
       if (waiting.length === 0) return;
-      const come = waiting;
+      const batch = waiting;
       waiting = [];
-      setLive((before) => [...before, ...come].slice(-MESSAGES));
-    }, GATHER_MS);
-    void follow({ devices: id, kinds: 'telemetry' }, over.signal, (event) => {
+      setLive((before) => [...before, ...batch].slice(-MESSAGES));
+    }, BATCH_MS);
+    void follow({ devices: id, kinds: 'telemetry' }, controller.signal, (event) => {
       if (event.seq !== undefined) waiting = [...waiting, event as unknown as Message].slice(-MESSAGES);
     });
     return () => {
-      over.abort();
+      controller.abort();
       clearInterval(timer);
     };
   }, [id]);

@@ -1,53 +1,53 @@
-/** The three parts of a twin, side by side, and how they came to be. */
+/** The three sections of a twin, their editor and their change history. */
 
 import { useState } from 'react';
 
-import { ask, part, word } from '../../api/ask';
+import { encodeSegment, request, shellQuote } from '../../api/client';
 import { useChanges } from '../../api/feed';
-import { useAsk, useDo } from '../../api/hooks';
+import { useAction, useQuery } from '../../api/hooks';
 import { isEqual, isObject, parseField } from '../../api/json';
 import type { Device, Json, JsonObject, LiveEvent, Section, Twin } from '../../api/types';
 import { to } from '../../route';
-import { useMay } from '../../session';
-import { Ago, Empty, Panel, Request, Trouble } from '../../ui/basics';
+import { usePermissions } from '../../session';
+import { Empty, ErrorMessage, Panel, RelativeTime, RequestCommands } from '../../ui/basics';
 
-const OFTEN_MS = 3_000;
+const POLL_MS = 3_000;
 
-const PARTS: { section: Section; title: string; about: string }[] = [
-  { section: 'tags', title: 'Tags', about: 'What people say of the device. It does not see them.' },
-  { section: 'desired', title: 'Desired', about: 'What the device shall be like.' },
-  { section: 'reported', title: 'Reported', about: 'What the device says it is like.' },
+const SECTIONS: { section: Section; title: string; about: string }[] = [
+  { section: 'tags', title: 'Tags', about: 'Metadata that is not visible to the device.' },
+  { section: 'desired', title: 'Desired', about: 'The target state of the device.' },
+  { section: 'reported', title: 'Reported', about: 'The state reported by the device.' },
 ];
 
-export function TwinParts({ device }: { device: Device }) {
+export function TwinSections({ device }: { device: Device }) {
   const { id } = device;
-  const may = useMay();
-  const asked = { path: `/api/v1/devices/${part(id)}/twin` };
-  const { body: twin, problem, again } = useAsk<Twin>(asked, OFTEN_MS);
+  const can = usePermissions();
+  const apiRequest = { path: `/api/v1/devices/${encodeSegment(id)}/twin` };
+  const { body: twin, problem, refresh } = useQuery<Twin>(apiRequest, POLL_MS);
   return (
     <>
-      <Trouble problem={problem} />
+      <ErrorMessage problem={problem} />
       <div className="columns">
         {twin &&
-          PARTS.map(({ section, title, about }) => (
-            <Part
+          SECTIONS.map(({ section, title, about }) => (
+            <SectionPanel
               key={section}
-              {...{ id, section, title, about, again }}
+              {...{ id, section, title, about, refresh }}
               values={twin[section]}
               version={twin.versions[section]}
               at={twin.updated_at[section]}
               other={section === 'desired' ? twin.reported : undefined}
-              isOpen={section !== 'reported' && may('twins:write')}
+              isEditable={section !== 'reported' && can('twins:write')}
             />
           ))}
       </div>
-      <Request asked={asked} command={`holdfast device twin ${word(id)}`} />
+      <RequestCommands apiRequest={apiRequest} command={`holdfast device twin ${shellQuote(id)}`} />
       <History device={device} />
     </>
   );
 }
 
-interface PartProps {
+interface SectionPanelProps {
   id: string;
   section: Section;
   title: string;
@@ -55,25 +55,25 @@ interface PartProps {
   values: JsonObject;
   version: number;
   at: string | null | undefined;
-  /** What the device reports of the same. */
+  /** The reported properties to compare with. */
   other: JsonObject | undefined;
-  isOpen: boolean;
-  again: () => void;
+  isEditable: boolean;
+  refresh: () => void;
 }
 
 const pretty = (value: Json) => JSON.stringify(value, null, 2);
 
-function Part({ id, section, title, about, values, version, at, other, isOpen, again }: PartProps) {
+function SectionPanel({ id, section, title, about, values, version, at, other, isEditable, refresh }: SectionPanelProps) {
   const [isEdited, setEdited] = useState(false);
-  const missing = other ? unmet(values, other) : [];
+  const missing = other ? differingPaths(values, other) : [];
   return (
     <Panel
       title={title}
-      beside={
-        isOpen &&
+      headerActions={
+        isEditable &&
         !isEdited && (
           <button type="button" onClick={() => setEdited(true)}>
-            Edit<span className="unseen"> {title}</span>
+            Edit<span className="visually-hidden"> {title}</span>
           </button>
         )
       }
@@ -82,7 +82,7 @@ function Part({ id, section, title, about, values, version, at, other, isOpen, a
         Version {version}
         {at && (
           <>
-            , <Ago at={at} />
+            , <RelativeTime at={at} />
           </>
         )}
         . {about}
@@ -92,22 +92,22 @@ function Part({ id, section, title, about, values, version, at, other, isOpen, a
           {...{ id, section, values, version }}
           close={() => {
             setEdited(false);
-            again();
+            refresh();
           }}
         />
       ) : (
         <pre tabIndex={0}>{pretty(values)}</pre>
       )}
-      {missing.length > 0 && <p>Not reported like this yet: {missing.join(', ')}</p>}
+      {missing.length > 0 && <p>Differs from the reported state: {missing.join(', ')}</p>}
     </Panel>
   );
 }
 
-/** Paths of what is desired and not reported so. */
-export function unmet(desired: JsonObject, reported: JsonObject, before = ''): string[] {
+/** The paths of desired properties whose reported value differs. */
+export function differingPaths(desired: JsonObject, reported: JsonObject, before = ''): string[] {
   return Object.entries(desired).flatMap(([name, value]) => {
     const [path, is] = [before + name, reported[name]];
-    if (isObject(value) && isObject(is)) return unmet(value, is, `${path}.`);
+    if (isObject(value) && isObject(is)) return differingPaths(value, is, `${path}.`);
     return isEqual(value, is) ? [] : [path];
   });
 }
@@ -120,18 +120,18 @@ interface EditorProps {
   close: () => void;
 }
 
-/** Writes only over the version that was read. */
+/** Saves with `If-Match`, so that a concurrent change is not overwritten. */
 function Editor({ id, section, values, version, close }: EditorProps) {
-  // What was there when somebody began; `values` goes on by itself.
-  const [begun, setBegun] = useState({ values, version });
+  // The snapshot that the edit is based on; `values` continues to be polled.
+  const [base, setBase] = useState({ values, version });
   const [text, setText] = useState(pretty(values));
-  const save = useDo(async () => {
-    const body = parseField('The text', text);
-    const path = `/api/v1/devices/${part(id)}/twin/${section}`;
-    await ask({ method: 'PUT', path, body, headers: { 'If-Match': `"${begun.version}"` } });
+  const save = useAction(async () => {
+    const body = parseField('The document', text);
+    const path = `/api/v1/devices/${encodeSegment(id)}/twin/${section}`;
+    await request({ method: 'PUT', path, body, headers: { 'If-Match': `"${base.version}"` } });
     close();
   });
-  const isBehind = begun.version !== version;
+  const isStale = base.version !== version;
   return (
     <form
       onSubmit={(event) => {
@@ -146,30 +146,30 @@ function Editor({ id, section, values, version, close }: EditorProps) {
         value={text}
         onChange={(event) => setText(event.target.value)}
       />
-      {isBehind && (
-        <div className="trouble" role="alert">
-          <p>Somebody else has changed it meanwhile. It is now:</p>
+      {isStale && (
+        <div className="error" role="alert">
+          <p>This section was changed while you were editing it. Current value:</p>
           <pre tabIndex={0}>{pretty(values)}</pre>
-          <button type="button" onClick={() => setBegun({ values, version })}>
-            Keep my text, and write it over this
+          <button type="button" onClick={() => setBase({ values, version })}>
+            Keep my changes
           </button>{' '}
           <button
             type="button"
             onClick={() => {
-              setBegun({ values, version });
+              setBase({ values, version });
               setText(pretty(values));
             }}
           >
-            Begin again from this
+            Discard my changes
           </button>
         </div>
       )}
-      {!(isBehind && save.problem?.status === 412) && <Trouble problem={save.problem} />}
+      {!(isStale && save.problem?.status === 412) && <ErrorMessage problem={save.problem} />}
       <footer>
         <button type="button" onClick={close}>
           Cancel
         </button>
-        <button className="main" disabled={save.isBusy || isBehind}>
+        <button className="main" disabled={save.isBusy || isStale}>
           Save
         </button>
       </footer>
@@ -177,28 +177,28 @@ function Editor({ id, section, values, version, close }: EditorProps) {
   );
 }
 
-/** What a change has left otherwise than the one before. */
+/** The properties that differ from the previous version. */
 function changed(event: LiveEvent, before: LiveEvent | undefined): string {
   const [now, then] = [(event.body ?? {}) as JsonObject, (before?.body ?? {}) as JsonObject];
-  const names = [...new Set([...unmet(now, then), ...unmet(then, now)])];
-  return names.length > 0 ? names.join(', ') : 'the same again';
+  const names = [...new Set([...differingPaths(now, then), ...differingPaths(then, now)])];
+  return names.length > 0 ? names.join(', ') : 'no changes';
 }
 
 function History({ device }: { device: Device }) {
-  const may = useMay();
+  const can = usePermissions();
   const { events, problem } = useChanges(device, 'twin');
   return (
-    <Panel title="Changes" beside={may('audit:read') && <a href={to(['devices', device.id], { show: 'audit' })}>Who did it</a>}>
-      <Trouble problem={problem} />
-      {events?.length === 0 && <Empty>None among the last changes of its shard.</Empty>}
+    <Panel title="Changes" headerActions={can('audit:read') && <a href={to(['devices', device.id], { show: 'audit' })}>Audit log</a>}>
+      <ErrorMessage problem={problem} />
+      {events?.length === 0 && <Empty>No updates to this twin in the shard&apos;s recent changes.</Empty>}
       <ol className="timeline">
         {events?.map((event, at) => {
           const before = events.slice(at + 1).find(({ section }) => section === event.section);
           return (
             <li key={event.version}>
-              <Ago at={event.time} /> {event.section}, version {event.section_version}: {changed(event, before)}
+              <RelativeTime at={event.time} /> {event.section}, version {event.section_version}: {changed(event, before)}
               <details>
-                <summary>As it was then</summary>
+                <summary>Show this version</summary>
                 <pre tabIndex={0}>{pretty(event.body ?? {})}</pre>
               </details>
             </li>

@@ -1,101 +1,101 @@
-/** Faults on purpose: a drill to start, the runs so far, single faults, and reports. */
+/** Failure drills: start form, recent runs, fault injection and report viewer. */
 
-import { ask } from '../../api/ask';
-import { useAsk } from '../../api/hooks';
-import type { DrillRun, Drills as Known, Page } from '../../api/types';
-import { to, useWord } from '../../route';
-import { useMay } from '../../session';
-import { Action, Ago, Choice, Empty, Panel, Request, Trouble, View } from '../../ui/basics';
+import { request } from '../../api/client';
+import { useQuery } from '../../api/hooks';
+import type { DrillRun, Drills as DrillCatalog, Page } from '../../api/types';
+import { to, useQueryParam } from '../../route';
+import { usePermissions } from '../../session';
+import { Action, Empty, ErrorMessage, Panel, RelativeTime, RequestCommands, Select, View } from '../../ui/basics';
 import { Table } from '../../ui/table';
 import { Faults } from './faults';
-import { ReportOfFile } from './report';
-import { commandOf, goesOn, PLACES, RUNS, State } from './run';
+import { ReportFileViewer } from './report';
+import { commandOf, isRunning, RUNS, State, TARGETS } from './run';
 
 const LENGTHS = [
   ['brief', 'short: 12 s of faults'],
-  ['whole', 'whole'],
+  ['whole', 'full'],
 ] as const;
 
 export function Drills() {
-  const may = useMay();
-  const asked = { path: '/api/v1/chaos/drills' };
-  const { body: drills, problem } = useAsk<Known>(asked, 30_000);
-  const runs = useAsk<Page<DrillRun>>({ path: RUNS }, 3_000);
+  const can = usePermissions();
+  const apiRequest = { path: '/api/v1/chaos/drills' };
+  const { body: drills, problem } = useQuery<DrillCatalog>(apiRequest, 30_000);
+  const runs = useQuery<Page<DrillRun>>({ path: RUNS }, 3_000);
   const rows = runs.body?.items ?? [];
   return (
-    <View title="Drills and runs" asked={asked} command="holdfast chaos list drills" problem={problem}>
-      <p>A drill breaks things while a simulated fleet works, heals them, and judges whether every promise was kept.</p>
+    <View title="Drills" apiRequest={apiRequest} command="holdfast chaos list drills" problem={problem}>
+      <p>A drill injects faults under simulated load, removes them, and verifies the cluster&apos;s guarantees.</p>
       {drills && !drills.allowed && (
         <Empty>
-          This node allows no drills. <code>chaos.allow_drills = true</code> in its file allows them, or{' '}
-          <code>holdfast cluster up --allow-drills</code>. Without that, <code>holdfast chaos run leader-churn</code> runs one
-          on a cluster of its own.
+          Drills are disabled on this node. To enable them, set <code>chaos.allow_drills = true</code> in its configuration file or use{' '}
+          <code>holdfast cluster up --allow-drills</code>. Alternatively, <code>holdfast chaos run leader-churn</code> runs a drill
+          on a temporary cluster.
         </Empty>
       )}
-      {drills?.allowed && may('chaos:write') && <Start drills={drills} other={rows.find(goesOn)} />}
+      {drills?.allowed && can('chaos:write') && <Start drills={drills} other={rows.find(isRunning)} />}
       {(drills?.allowed === true || rows.length > 0) && (
         <Panel title="Runs">
-          <Trouble problem={runs.problem} />
+          <ErrorMessage problem={runs.problem} />
           <Table
-            label="The last runs"
+            label="Recent runs"
             rows={rows}
             id={({ id }) => String(id)}
-            empty="No drill was started here yet."
+            empty="No drills have been run yet."
             columns={[
               { title: 'Run', cell: ({ id, drill }) => <a href={to(['drills', String(id)])}>{`${id}: ${drill}`}</a> },
               { title: 'Verdict', cell: (run) => <State run={run} /> },
-              { title: 'On', cell: ({ on }) => PLACES[on] },
-              { title: 'Started', cell: ({ started_at }) => <Ago at={started_at} /> },
-              { title: 'By', cell: ({ by }) => by },
+              { title: 'Target', cell: ({ on }) => TARGETS[on] },
+              { title: 'Started', cell: ({ started_at }) => <RelativeTime at={started_at} /> },
+              { title: 'Started by', cell: ({ by }) => by },
             ]}
           />
         </Panel>
       )}
       {drills?.allowed && <Faults />}
-      <ReportOfFile />
+      <ReportFileViewer />
     </View>
   );
 }
 
-function Start({ drills: { items, this_cluster }, other }: { drills: Known; other: DrillRun | undefined }) {
-  const may = useMay();
-  const [name, setName] = useWord('drill');
-  const [place, setPlace] = useWord('on', 'own');
-  const [length, setLength] = useWord('length', 'brief');
+function Start({ drills: { items, this_cluster }, other }: { drills: DrillCatalog; other: DrillRun | undefined }) {
+  const can = usePermissions();
+  const [name, setName] = useQueryParam('drill');
+  const [target, setTarget] = useQueryParam('on', 'own');
+  const [length, setLength] = useQueryParam('length', 'brief');
   const drill = items.find((drill) => drill.name === name) ?? items[0];
   if (!drill) return null;
-  const mayHere = this_cluster && drill.anywhere && may('cluster:write') && may('devices:write');
-  const places = Object.entries(PLACES).filter(([on]) => on === 'own' || mayHere);
-  const wish = { drill: drill.name, on: mayHere && place === 'this' ? 'this' : 'own', brief: length === 'brief' } as const;
-  const asked = { method: 'POST', path: RUNS, body: wish } as const;
+  const canTargetThisCluster = this_cluster && drill.anywhere && can('cluster:write') && can('devices:write');
+  const targets = Object.entries(TARGETS).filter(([on]) => on === 'own' || canTargetThisCluster);
+  const runSpec = { drill: drill.name, on: canTargetThisCluster && target === 'this' ? 'this' : 'own', brief: length === 'brief' } as const;
+  const apiRequest = { method: 'POST', path: RUNS, body: runSpec } as const;
   const start = async () => {
-    const { body: run } = await ask<DrillRun>(asked);
+    const { body: run } = await request<DrillRun>(apiRequest);
     location.assign(to(['drills', String(run.id)]));
   };
-  const sure =
-    wish.on === 'this'
-      ? `${drill.name} breaks this cluster, perhaps the node that sends you this page, and heals it. Your devices will notice, and the drill's own stay registered.`
-      : `${drill.name} starts a cluster on the machine of this node, breaks it and removes it. This cluster only shares its processors and memory meanwhile.`;
+  const confirmText =
+    runSpec.on === 'this'
+      ? `${drill.name} injects faults into this cluster, possibly including the node that serves this page, and then removes them. Your devices will be affected. The simulated devices remain registered afterwards.`
+      : `${drill.name} starts a temporary cluster on this node's host, injects faults into it and then deletes it. It competes with this cluster only for CPU and memory.`;
   return (
     <Panel title="Start a drill">
       <p className="bar">
-        <Choice label="Drill" value={drill.name} among={items.map(({ name }) => [name, name] as const)} set={setName} />
-        <Choice label="On" value={wish.on} among={places} set={setPlace} />
-        <Choice label="Length" value={length} among={LENGTHS} set={setLength} />
+        <Select label="Drill" value={drill.name} options={items.map(({ name }) => [name, name] as const)} set={setName} />
+        <Select label="Target" value={runSpec.on} options={targets} set={setTarget} />
+        <Select label="Length" value={length} options={LENGTHS} set={setLength} />
       </p>
       <p className="stack">
         <strong>{drill.title}.</strong> {drill.teaches}
       </p>
       {other ? (
         <p>
-          One at a time: <a href={to(['drills', String(other.id)])}>{other.drill}</a> has not ended.
+          Only one drill can run at a time: <a href={to(['drills', String(other.id)])}>{other.drill}</a> is still running.
         </p>
       ) : (
-        <Action className="main" work={start} sure={sure}>
+        <Action className="main" action={start} confirmText={confirmText}>
           Start drill
         </Action>
       )}
-      <Request asked={asked} command={commandOf(wish)} />
+      <RequestCommands apiRequest={apiRequest} command={commandOf(runSpec)} />
     </Panel>
   );
 }

@@ -5,54 +5,54 @@ import { useState } from 'react';
 import type { Report } from '../../api/types';
 import { count, number } from '../../format';
 import type { Tone } from '../../ui/basics';
-import { Badge, Facts, Field, Panel } from '../../ui/basics';
+import { Badge, Field, Panel, PropertyList } from '../../ui/basics';
 import { Table } from '../../ui/table';
 
 const TONES = { yes: 'good', no: 'bad' } as const;
 const VERDICTS: Record<string, Tone> = { pass: 'good', harness_failure: 'warn' };
-const HOLDS: Record<string, string> = { yes: 'holds', no: 'broken' };
+const HOLDS: Record<string, string> = { yes: 'holds', no: 'violated' };
 
 export const Verdict = ({ verdict }: { verdict: string }) => (
   <Badge tone={VERDICTS[verdict] ?? 'bad'}>{verdict.replaceAll('_', ' ')}</Badge>
 );
 
-/** What is broken comes first, what was not judged last. */
+/** Sort order: violated invariants, those that hold, those not checked. */
 const weight = (holds: string) => (holds === 'no' ? 0 : holds === 'yes' ? 1 : 2);
 
 const seconds = (us: number | null | undefined) => (typeof us === 'number' ? `${(us / 1e6).toFixed(1)} s` : '–');
 
-/** Read here, sent nowhere. */
-export function ReportOfFile() {
+/** Opens a report file in the browser without uploading it. */
+export function ReportFileViewer() {
   const [report, setReport] = useState<Report>();
-  const [mistake, setMistake] = useState('');
+  const [parseError, setParseError] = useState('');
   const open = async (file: File | undefined) => {
     if (!file) return;
     try {
       const read = JSON.parse(await file.text()) as Partial<Report>;
       if (!read.verdict || !(read.rulings ?? read.run)) throw new Error();
       setReport({ reasons: [], ...read } as Report);
-      setMistake('');
+      setParseError('');
     } catch {
       setReport(undefined);
-      setMistake(`${file.name} is no report: open result.json of a drill, or report.json of a run`);
+      setParseError(`${file.name} is not a report. Open the result.json of a drill or the report.json of a load test.`);
     }
   };
   return (
-    <Panel title="Read a report from a file">
-      <Field label="result.json of holdfast chaos run, or report.json of holdfast sim run" hint="It stays in your browser.">
+    <Panel title="Open a report file">
+      <Field label="result.json from holdfast chaos run, or report.json from holdfast sim run" hint="The file is not uploaded.">
         <input type="file" accept=".json" onChange={(event) => void open(event.target.files?.[0])} />
       </Field>
-      {mistake && (
-        <p className="trouble" role="alert">
-          {mistake}
+      {parseError && (
+        <p className="error" role="alert">
+          {parseError}
         </p>
       )}
-      {report && <Read report={report} />}
+      {report && <ReportView report={report} />}
     </Panel>
   );
 }
 
-export function Read({ report }: { report: Report }) {
+export function ReportView({ report }: { report: Report }) {
   const { run, rulings, faults = [], latency_ms: latency } = report;
   const sent = report.sent ?? report.counts?.sent ?? 0;
   const acked = report.acknowledged ?? report.counts?.acked ?? 0;
@@ -63,11 +63,11 @@ export function Read({ report }: { report: Report }) {
         <Verdict verdict={report.verdict} />
       </h3>
       <p>{report.teaches}</p>
-      <Facts
-        facts={[
+      <PropertyList
+        properties={[
           ['Acknowledged', `${count(acked)} of ${count(sent)} sent`],
           ...(report.audit ? [['Lost', count(report.audit.lost.messages)] as [string, string]] : []),
-          ...(latency ? [['Half within', `${number(latency.p50)} ms`], ['99 of 100 within', `${number(latency.p99)} ms`]] as [string, string][] : []),
+          ...(latency ? [['p50 latency', `${number(latency.p50)} ms`], ['p99 latency', `${number(latency.p99)} ms`]] as [string, string][] : []),
         ]}
       />
       <ul>
@@ -77,34 +77,34 @@ export function Read({ report }: { report: Report }) {
       </ul>
       {faults.length > 0 && (
         <Table
-          label="What was broken"
+          label="Injected faults"
           isProse
           rows={faults}
           id={({ id }) => id}
           empty=""
           columns={[
-            { title: 'At', cell: ({ from_us }) => seconds(from_us), isFigure: true },
+            { title: 'Start', cell: ({ from_us }) => seconds(from_us), isNumeric: true },
             { title: 'Fault', cell: ({ kind }) => kind },
             { title: 'Nodes', cell: ({ nodes }) => nodes.join(', ') || '–' },
             { title: 'Outcome', cell: ({ outcome, why }) => (outcome === 'installed' ? outcome : `${outcome}: ${why}`) },
-            { title: 'Served again after', cell: ({ measured }) => seconds(measured?.recover_us), isFigure: true },
+            { title: 'Recovery time', cell: ({ measured }) => seconds(measured?.recover_us), isNumeric: true },
           ]}
         />
       )}
       {rulings && (
         <Table
           isProse
-          label="What was judged"
+          label="Invariant results"
           rows={rulings.toSorted((a, b) => weight(a.holds) - weight(b.holds))}
           id={({ invariant }) => invariant}
           empty=""
           columns={[
             {
-              title: 'Kept',
-              cell: ({ holds }) => <Badge tone={holds in TONES ? TONES[holds as keyof typeof TONES] : 'plain'}>{HOLDS[holds] ?? 'not judged'}</Badge>,
+              title: 'Result',
+              cell: ({ holds }) => <Badge tone={holds in TONES ? TONES[holds as keyof typeof TONES] : 'plain'}>{HOLDS[holds] ?? 'not checked'}</Badge>,
             },
             {
-              title: 'Promise',
+              title: 'Invariant',
               cell: ({ sentence, evidence }) => (
                 <>
                   {sentence}
@@ -118,7 +118,7 @@ export function Read({ report }: { report: Report }) {
       )}
       {report.rerun && (
         <p>
-          Again: <code>{report.rerun}</code>
+          To reproduce: <code>{report.rerun}</code>
         </p>
       )}
     </article>

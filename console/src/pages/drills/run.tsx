@@ -1,67 +1,67 @@
-/** One run of a drill: what it says while it goes on, and its verdict. */
+/** A drill run: live output and verdict. */
 
 import { useEffect, useRef, useState } from 'react';
 
-import { ask, part } from '../../api/ask';
-import { useAsk } from '../../api/hooks';
+import { encodeSegment, request } from '../../api/client';
+import { useQuery } from '../../api/hooks';
 import type { DrillRun } from '../../api/types';
-import { useMay } from '../../session';
-import { Action, Ago, Badge, Empty, Facts, Panel, View } from '../../ui/basics';
-import { Read, Verdict } from './report';
+import { usePermissions } from '../../session';
+import { Action, Badge, Empty, Panel, PropertyList, RelativeTime, View } from '../../ui/basics';
+import { ReportView, Verdict } from './report';
 
 export const RUNS = '/api/v1/chaos/runs';
-export const PLACES = { own: 'a cluster of its own', this: 'this cluster' };
+export const TARGETS = { own: 'a temporary cluster', this: 'this cluster' };
 
-const OFTEN_MS = 1_000;
+const POLL_MS = 1_000;
 
-export const goesOn = ({ state }: DrillRun) => state === 'running' || state === 'stopping';
+export const isRunning = ({ state }: DrillRun) => state === 'running' || state === 'stopping';
 
 export const commandOf = ({ drill, on, brief }: Pick<DrillRun, 'drill' | 'on' | 'brief'>) =>
   `holdfast chaos run ${drill}${brief ? ' --brief' : ''}${on === 'this' ? ' --dir DIR' : ''}`;
 
 export function State({ run }: { run: DrillRun }) {
-  if (goesOn(run)) return <Badge tone="busy">{run.state}</Badge>;
-  // What was broken before somebody stopped it still counts.
+  if (isRunning(run)) return <Badge tone="busy">{run.state}</Badge>;
+  // A verdict reached before the run was stopped still applies.
   if (run.state === 'stopped' && run.verdict !== 'violation' && run.verdict !== 'pass') return <Badge>stopped</Badge>;
   return run.verdict ? <Verdict verdict={run.verdict} /> : <Badge tone="warn">no verdict</Badge>;
 }
 
 export function RunView({ id }: { id: string }) {
-  const may = useMay();
-  const [isOver, setOver] = useState(false);
-  const asked = { path: `${RUNS}/${part(id)}` };
-  const { body: run, problem, again } = useAsk<DrillRun>(asked, isOver ? undefined : OFTEN_MS);
-  if (run && !goesOn(run) && !isOver) setOver(true);
+  const can = usePermissions();
+  const [isFinished, setFinished] = useState(false);
+  const apiRequest = { path: `${RUNS}/${encodeSegment(id)}` };
+  const { body: run, problem, refresh } = useQuery<DrillRun>(apiRequest, isFinished ? undefined : POLL_MS);
+  if (run && !isRunning(run) && !isFinished) setFinished(true);
   return (
     <View
       title={run ? `Run ${id}: ${run.drill}` : `Run ${id}`}
-      beside={<span role="status">{run && <State run={run} />}</span>}
-      asked={asked}
+      headerActions={<span role="status">{run && <State run={run} />}</span>}
+      apiRequest={apiRequest}
       command={run && commandOf(run)}
       problem={problem}
     >
       {run && (
         <>
-          <Facts
-            facts={[
-              ['On', PLACES[run.on]],
-              ['Started', <Ago key="started" at={run.started_at} />],
-              ['By', run.by],
+          <PropertyList
+            properties={[
+              ['Target', TARGETS[run.on]],
+              ['Started', <RelativeTime key="started" at={run.started_at} />],
+              ['Started by', run.by],
             ]}
           />
-          {run.state === 'running' && may('chaos:write') && (
+          {run.state === 'running' && can('chaos:write') && (
             <p className="bar">
-              <Action work={() => ask({ method: 'POST', path: `${asked.path}/stop` }).then(again)}>Stop and heal</Action>
-              {run.on === 'this' && <span className="dim">The drill goes on when it kills this node; every other node shows it, too.</span>}
+              <Action action={() => request({ method: 'POST', path: `${apiRequest.path}/stop` }).then(refresh)}>Stop and heal</Action>
+              {run.on === 'this' && <span className="dim">The drill continues if it kills this node. You can follow it on any other node.</span>}
             </p>
           )}
           {run.result && (
             <Panel title="Verdict">
-              <Read report={run.result} />
+              <ReportView report={run.result} />
             </Panel>
           )}
-          <Panel title="What the drill says">
-            <Said lines={run.lines ?? []} />
+          <Panel title="Output">
+            <DrillOutput lines={run.lines ?? []} />
           </Panel>
         </>
       )}
@@ -69,16 +69,16 @@ export function RunView({ id }: { id: string }) {
   );
 }
 
-/** Keeps the newest line in sight. */
-function Said({ lines }: { lines: string[] }) {
-  const place = useRef<HTMLPreElement>(null);
+/** Scrolls to the newest line. */
+function DrillOutput({ lines }: { lines: string[] }) {
+  const container = useRef<HTMLPreElement>(null);
   const text = lines.join('\n');
   useEffect(() => {
-    place.current?.scrollTo({ top: place.current.scrollHeight });
+    container.current?.scrollTo({ top: container.current.scrollHeight });
   }, [text]);
-  if (!text) return <Empty>Nothing yet.</Empty>;
+  if (!text) return <Empty>No data yet.</Empty>;
   return (
-    <pre ref={place} tabIndex={0} role="log" aria-label="Lines of the drill">
+    <pre ref={container} tabIndex={0} role="log" aria-label="Drill output">
       {text}
     </pre>
   );

@@ -1,9 +1,9 @@
-/** The bar in which devices are chosen by an expression, with what could come next. */
+/** The device filter input, with autocompletion for expressions. */
 
 import type { KeyboardEvent } from 'react';
 import { useId, useRef, useState } from 'react';
 
-import { ask } from '../api/ask';
+import { request } from '../api/client';
 import type { Draft } from '../api/hooks';
 import { useDraft } from '../api/hooks';
 import { isObject } from '../api/json';
@@ -19,30 +19,30 @@ interface Props {
   isLive?: boolean;
 }
 
-interface Offer {
+interface Suggestion {
   text: string;
-  /** Beside it. */
+  /** Shown next to the suggestion. */
   note?: string;
 }
 
 const NAMES = ['id', 'status', 'connected', 'model', 'gateway', 'enrolled'];
-const FIXED: Record<string, Offer[]> = {
+const FIXED: Record<string, Suggestion[]> = {
   status: [{ text: "'enabled'" }, { text: "'disabled'" }],
 };
-/** Devices whose twins tell which names there are. */
+/** Number of twins sampled to discover property names. */
 const SAMPLE = 50;
 const DEPTH = 4;
-const OFFERS_MAX = 12;
+const SUGGESTIONS_MAX = 12;
 
 const quoted = (name: string) => (/^[A-Za-z_]\w*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`);
 
-/** Names of all values of a twin that are no objects. */
+/** The paths of all non-object values in a document. */
 export function leaves(value: Json, path: string, depth = DEPTH): string[] {
   if (!isObject(value) || depth === 0) return [path];
   return Object.entries(value).flatMap(([name, inner]) => leaves(inner, `${path}.${quoted(name)}`, depth - 1));
 }
 
-/** What stands there, where `leaves` has found a value; `tags."floor-2"` of a device as the API nests it. */
+/** Resolves a path returned by `leaves`, such as `tags."floor-2"`, in a document. */
 export function pick(document: Json, path: string): Json | undefined {
   const parts = path.match(/"(?:[^"]|"")*"|[^."]+/g) ?? [];
   let value: Json | undefined = document;
@@ -55,11 +55,11 @@ export function pick(document: Json, path: string): Json | undefined {
 
 let names: { of: string; all: Promise<string[]> } | undefined;
 
-/** Asked once for a tenant: what a fleet's twins look like changes rarely. */
+/** Cached per tenant, because the structure of twins rarely changes. */
 function namesOfTwins(): Promise<string[]> {
   const query = { select: 'tags,reported,desired', limit: SAMPLE };
   if (names?.of === tenant()) return names.all;
-  const all = ask<Page<JsonObject>>({ path: '/api/v1/devices', query }).then(
+  const all = request<Page<JsonObject>>({ path: '/api/v1/devices', query }).then(
     ({ body }) => {
       const paths = body.items.flatMap((device) =>
         ['tags', 'reported', 'desired'].flatMap((section) => leaves(device[section] ?? {}, section)),
@@ -75,70 +75,70 @@ function namesOfTwins(): Promise<string[]> {
   return all;
 }
 
-let counted: { of: string; path: string; offers: Promise<Offer[]> } | undefined;
+let counted: { of: string; path: string; suggestions: Promise<Suggestion[]> } | undefined;
 
-/** The fleet is counted once for a name, not for each letter that is typed behind it. */
-async function valuesOf(path: string): Promise<Offer[]> {
+/** Cached per path, so that the fleet is not queried on every keystroke. */
+async function valuesOf(path: string): Promise<Suggestion[]> {
   const fixed = FIXED[path];
   if (fixed) return fixed;
   if (path === 'id') return [];
-  if (counted?.path !== path || counted.of !== tenant()) counted = { of: tenant(), path, offers: countedBy(path) };
-  return counted.offers;
+  if (counted?.path !== path || counted.of !== tenant()) counted = { of: tenant(), path, suggestions: countedBy(path) };
+  return counted.suggestions;
 }
 
-async function countedBy(path: string): Promise<Offer[]> {
+async function countedBy(path: string): Promise<Suggestion[]> {
   type Groups = { groups?: (JsonObject & { count: number })[] };
-  const { body } = await ask<Groups>({ method: 'POST', path: '/api/v1/query', body: { by: [path] } });
+  const { body } = await request<Groups>({ method: 'POST', path: '/api/v1/query', body: { by: [path] } });
   return (body.groups ?? [])
     .filter((group) => group[path] !== null)
     .sort((a, b) => b.count - a.count)
     .map((group) => ({ text: literal(group[path] ?? null), note: String(group.count) }));
 }
 
-/** A value as an expression has it. */
+/** Formats a value as an expression literal. */
 export const literal = (value: Json) =>
   typeof value === 'string' ? `'${value.replaceAll("'", "''")}'` : JSON.stringify(value);
 
-/** What is being typed at the end: a value behind a comparison, or a name. */
-export function typing(text: string): { path?: string; part: string } {
+/** The incomplete token at the end of the input: a property name, or a value after a comparison operator. */
+export function currentToken(text: string): { path?: string; part: string } {
   const value = /([\w."[\]'-]+)\s*(?:=|!=|<>)\s*('[^']*|[\w.-]*)$/.exec(text);
   if (value) return { path: value[1] ?? '', part: value[2] ?? '' };
   return { part: /[\w."]*$/.exec(text)?.[0] ?? '' };
 }
 
-async function offersFor(text: string): Promise<Offer[]> {
-  const { path, part } = typing(text);
+async function suggestionsFor(text: string): Promise<Suggestion[]> {
+  const { path, part } = currentToken(text);
   const all = path ? await valuesOf(path) : [...NAMES, ...(await namesOfTwins())].map((text) => ({ text }));
   const low = part.toLowerCase();
   const fits = all.filter(({ text }) => text.toLowerCase().includes(low) && text !== part);
-  return fits.sort((a, b) => Number(b.text.startsWith(part)) - Number(a.text.startsWith(part))).slice(0, OFFERS_MAX);
+  return fits.sort((a, b) => Number(b.text.startsWith(part)) - Number(a.text.startsWith(part))).slice(0, SUGGESTIONS_MAX);
 }
 
-export function Where({ value, set, draft, isLive = false }: Props) {
+export function DeviceFilter({ value, set, draft, isLive = false }: Props) {
   const ownDraft = useDraft(value);
   const [text, setText] = draft ?? ownDraft;
-  const [offers, setOffers] = useState<Offer[]>([]);
-  const [chosen, setChosen] = useState(-1);
+  const [suggestions, setSuggestions] = useState<Suggestion[]>([]);
+  const [selected, setSelected] = useState(-1);
   const input = useRef<HTMLInputElement>(null);
-  const asked = useRef<string | null>(null);
+  const pendingText = useRef<string | null>(null);
   const id = useId();
 
   const close = () => {
     // Suggestions that are still loading must not open over another field.
-    asked.current = null;
-    setOffers([]);
-    setChosen(-1);
+    pendingText.current = null;
+    setSuggestions([]);
+    setSelected(-1);
   };
-  const offer = async (text: string) => {
-    asked.current = text;
-    const found = await offersFor(text).catch(() => []);
-    if (asked.current !== text) return;
-    setOffers(found);
-    setChosen(-1);
+  const suggestion = async (text: string) => {
+    pendingText.current = text;
+    const found = await suggestionsFor(text).catch(() => []);
+    if (pendingText.current !== text) return;
+    setSuggestions(found);
+    setSelected(-1);
   };
-  const take = ({ text: taken }: Offer) => {
-    const { part } = typing(text);
-    const next = `${text.slice(0, text.length - part.length)}${taken} `;
+  const accept = ({ text: accepted }: Suggestion) => {
+    const { part } = currentToken(text);
+    const next = `${text.slice(0, text.length - part.length)}${accepted} `;
     setText(next);
     close();
     input.current?.focus();
@@ -149,13 +149,13 @@ export function Where({ value, set, draft, isLive = false }: Props) {
   };
   const key = (event: KeyboardEvent) => {
     const move = { ArrowDown: 1, ArrowUp: -1 }[event.key];
-    const offer = offers[chosen];
-    if (move !== undefined && offers.length > 0) {
+    const suggestion = suggestions[selected];
+    if (move !== undefined && suggestions.length > 0) {
       event.preventDefault();
-      setChosen((chosen + move + offers.length + (chosen < 0 && move < 0 ? 1 : 0)) % offers.length);
-    } else if ((event.key === 'Enter' || event.key === 'Tab') && offer) {
+      setSelected((selected + move + suggestions.length + (selected < 0 && move < 0 ? 1 : 0)) % suggestions.length);
+    } else if ((event.key === 'Enter' || event.key === 'Tab') && suggestion) {
       event.preventDefault();
-      take(offer);
+      accept(suggestion);
     } else if (event.key === 'Escape') close();
   };
   return (
@@ -167,7 +167,7 @@ export function Where({ value, set, draft, isLive = false }: Props) {
         submit();
       }}
     >
-      <label htmlFor={`${id}-text`}>Devices where</label>
+      <label htmlFor={`${id}-text`}>Device filter</label>
       <div>
         <input
           id={`${id}-text`}
@@ -179,35 +179,35 @@ export function Where({ value, set, draft, isLive = false }: Props) {
           autoCapitalize="off"
           role="combobox"
           aria-autocomplete="list"
-          aria-expanded={offers.length > 0}
+          aria-expanded={suggestions.length > 0}
           aria-controls={`${id}-offers`}
-          aria-activedescendant={chosen < 0 ? undefined : `${id}-${chosen}`}
+          aria-activedescendant={selected < 0 ? undefined : `${id}-${selected}`}
           onChange={(event) => {
             setText(event.target.value);
-            void offer(event.target.value);
+            void suggestion(event.target.value);
           }}
-          onFocus={() => void offer(text)}
+          onFocus={() => void suggestion(text)}
           onBlur={close}
           onKeyDown={key}
         />
-        <ul id={`${id}-offers`} role="listbox" aria-label="What could come next" hidden={offers.length === 0}>
-          {offers.map((offer, at) => (
+        <ul id={`${id}-offers`} role="listbox" aria-label="Suggestions" hidden={suggestions.length === 0}>
+          {suggestions.map((suggestion, at) => (
             <li
-              key={offer.text}
+              key={suggestion.text}
               id={`${id}-${at}`}
               role="option"
-              aria-selected={at === chosen}
+              aria-selected={at === selected}
               onMouseDown={(event) => {
                 event.preventDefault();
-                take(offer);
+                accept(suggestion);
               }}
             >
-              <code>{offer.text}</code> <small>{offer.note}</small>
+              <code>{suggestion.text}</code> <small>{suggestion.note}</small>
             </li>
           ))}
         </ul>
       </div>
-      {!isLive && <button className="main">Find</button>}
+      {!isLive && <button className="main">Search</button>}
       {!isLive && text.trim() !== value.trim() && <small>Not applied yet: press Enter.</small>}
     </form>
   );
