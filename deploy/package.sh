@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Packs a program for machines that have neither Rust nor these sources: a tarball, a .deb, and their checksums.
+# Packages a binary for hosts without Rust or the sources. Produces a tarball, a .deb and their checksums.
 #
-#   deploy/package.sh PROGRAM DIR          `make package` says bin/holdfast and dist
+#   deploy/package.sh BINARY DIR          `make package` passes bin/holdfast and dist
 #
-# Equal sources and programs make equal packages. Checked by `make soak`.
+# Packages are reproducible: the same sources and binary produce identical files. `make soak` checks this.
 set -euo pipefail
 export LC_ALL=C
 program=$(realpath "$1") out=$(mkdir -p "$2" && realpath "$2")
@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 
 fail() { printf 'package: %s\n' "$*" >&2; exit 1; }
 for tool in strip readelf; do
-  command -v "$tool" >/dev/null || fail "$tool is missing; it comes with binutils"
+  command -v "$tool" >/dev/null || fail "$tool is missing; install binutils"
 done
 
 machine=$(uname -m)
@@ -27,7 +27,7 @@ umask 022
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# What both have, below /usr or /usr/local.
+# Files common to both packages, installed under /usr or /usr/local.
 tree=$work/holdfast-$version
 share=$tree/share doc=$tree/share/doc/holdfast
 mkdir -p "$tree/bin" "$tree/lib/systemd/system" "$share/man/man1" "$doc" \
@@ -39,7 +39,7 @@ gzip -9n "$share"/man/man1/*
 "$program" completions zsh >"$share/zsh/site-functions/_holdfast"
 "$program" completions fish >"$share/fish/vendor_completions.d/holdfast.fish"
 cp deploy/systemd/holdfast.service "$tree/lib/systemd/system/"
-# As they lie here, so that their links lead somewhere.
+# Keep the repository layout, so that relative links work.
 cp -r README.md CHANGELOG.md LICENSE docs "$doc/"
 deploy/notices.sh >"$doc/THIRD-PARTY"
 mkdir "$doc/deploy"

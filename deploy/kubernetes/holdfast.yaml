@@ -4,21 +4,22 @@
 #   kubectl -n holdfast create secret generic holdfast \
 #     --from-literal=operator-token="$(openssl rand -hex 24)" --from-literal=cluster-secret="$(openssl rand -hex 32)" \
 #     --from-literal=root-key="$(openssl rand -base64 32)"
-#   holdfast cert init --dir ca --cluster holdfast         # keep ca/root-key.pem to yourself
+#   holdfast cert init --dir ca --cluster holdfast         # keep ca/root-key.pem secret
 #   for n in 1 2 3; do holdfast cert issue --dir ca --node $n --name holdfast-$((n - 1)).holdfast-peers; done
 #   kubectl -n holdfast create secret generic holdfast-peers --from-file=ca/ca.pem \
 #     $(for n in 1 2 3; do echo --from-file=ca/node-$n.pem --from-file=ca/node-$n.key; done)
 #   kubectl -n holdfast apply -f deploy/kubernetes/
 #
-# A pod's zone is that of its host: since Kubernetes 1.35 pods carry the label topology.kubernetes.io/zone. Before,
-# each pod counts as a zone of its own. That is right for three pods on three zones only: with more, two replicas
-# of a shard may share a zone, so give the pods that label by other means first.
+# A pod's zone is the zone of its host. Since Kubernetes 1.35, pods have the label topology.kubernetes.io/zone. On
+# older versions, each pod is treated as a separate zone, which is correct only for three pods in three zones. With
+# more pods, two replicas of a shard could share a zone, so add the label by other means first.
 #
-# More than three: issue a certificate for each further node (the fourth pod is node 4) and add it to the
-# secret, `kubectl scale statefulset holdfast --replicas 4`, then `holdfast cluster rebalance`.
+# To scale beyond three nodes, issue a certificate for each additional node (the fourth pod is node 4) and add it to
+# the Secret. Then run `kubectl scale statefulset holdfast --replicas 4` and `holdfast cluster rebalance`.
 #
-# Checked by `make test` against the schemas of Kubernetes, and its configuration by the program; `make soak`
-# runs the pods with networks and mounts of their own. NOT RUN on Kubernetes itself: none is at hand there.
+# `make test` validates this file against the Kubernetes schemas and checks the embedded configuration. `make soak`
+# runs the pods with separate networks and mounts. It is NOT tested on Kubernetes itself, which the test environment
+# lacks.
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -27,7 +28,7 @@ metadata:
   labels: { app.kubernetes.io/name: holdfast }
 data:
   node.toml: |
-    # What differs between the pods comes from the environment; see the StatefulSet.
+    # Per-pod settings come from the environment; see the StatefulSet.
     [node]
     id = 1
     data_dir = "/var/lib/holdfast/data"
@@ -39,10 +40,10 @@ data:
     secret_file = "/run/secrets/holdfast/cluster-secret"
     shards = 64
     replication = 3
-    # Pods beyond the founders ask these to be let in; the operator's token vouches for them.
+    # Additional pods join through this address, authenticated with the operator token.
     join = ["holdfast:8080"]
 
-    # Names, because a pod gets another address with each start. They are looked up for each connection.
+    # Use host names, because a pod's IP address changes on restart. They are resolved for each connection.
     [[cluster.members]]
     id = 1
     peer = "holdfast-0.holdfast-peers:7400"
@@ -65,10 +66,10 @@ data:
     zone = "zone-3"
 
     [security]
-    # Every device proves who it is; make its keys with `holdfast device keys ID --generate`.
+    # Every device must authenticate. Generate its keys with `holdfast device keys ID --generate`.
     mode = "production"
     operator_token_file = "/run/secrets/holdfast/operator-token"
-    # Wraps devices' keys on the disks. Keep a copy elsewhere: without it no device with a key connects.
+    # Encrypts device keys at rest. Keep a copy elsewhere: without it, no device can authenticate with a key.
     root_key_file = "/run/secrets/holdfast/root-key"
 
     [listen]
@@ -76,25 +77,25 @@ data:
     http = "0.0.0.0:8080"
     ws = "0.0.0.0:8083"
     peer = "0.0.0.0:7400"
-    # Plain inside the cluster's network: TLS ends before the Service, or mount a certificate, give
-    # [tls] and mqtts, wss and https here, and say "tls".
+    # Traffic is plaintext inside the cluster network. Either terminate TLS in front of the Service, or mount a
+    # certificate, configure [tls] and the mqtts, wss and https listeners, and set this to "tls".
     remote = "all"
 
     [tls]
-    # Nodes prove themselves to each other; which pair is this pod's comes from the environment.
+    # mTLS between nodes. The environment selects each pod's certificate and key.
     peer_mode = "require"
     peer_ca_file = "/run/secrets/holdfast-peers/ca.pem"
     peer_cert_file = "/run/secrets/holdfast-peers/node-1.pem"
     peer_key_file = "/run/secrets/holdfast-peers/node-1.key"
 
     [limits]
-    # Below the pod's memory limit: idle devices leave memory before the kernel steps in.
+    # Below the pod's memory limit, so that idle devices are evicted before the OOM killer runs.
     memory_bytes_max = 3221225472
 
     [log]
     format = "json"
 ---
-# Names for the pods, also before they are ready: they find each other by them.
+# Headless Service for peer discovery. It also resolves pods that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:
@@ -108,7 +109,7 @@ spec:
     - { name: peer, port: 7400, targetPort: peer }
     - { name: http, port: 8080, targetPort: http }
 ---
-# For devices and operators: pods that are ready only, so that a draining one gets nobody new.
+# Service for devices and operators. It routes only to ready pods, so a draining pod gets no new connections.
 apiVersion: v1
 kind: Service
 metadata:
@@ -121,7 +122,7 @@ spec:
     - { name: ws, port: 8083, targetPort: ws }
     - { name: http, port: 8080, targetPort: http }
 ---
-# Two of three replicas are a majority, one is not.
+# A quorum requires two of the three replicas.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -140,11 +141,11 @@ metadata:
 spec:
   serviceName: holdfast-peers
   replicas: 3
-  # All at once: a new cluster needs a majority before any pod can be ready.
+  # Start pods in parallel: a new cluster needs a quorum before any pod can become ready.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  # A pod must have served for a while before the next one is replaced, so that it has caught up.
+  # Give a replaced pod time to catch up before the rolling upgrade continues.
   minReadySeconds: 15
   selector:
     matchLabels: { app.kubernetes.io/name: holdfast }
@@ -152,7 +153,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: holdfast }
     spec:
-      # Drain (up to 60 s), then node.stop_deadline, then some.
+      # Covers the drain (up to 60 s), node.stop_deadline and a margin.
       terminationGracePeriodSeconds: 120
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -178,9 +179,9 @@ spec:
       initContainers:
         # Restores an empty volume while the ConfigMap holdfast-restore exists (docs/backup.md).
         #
-        # It must stay even if you never restore. While a postStart hook runs, the kubelet publishes no pod address
-        # unless a container of the pod has ended before (kubernetes/kubernetes#85966). The hook below waits for a
-        # majority, and pods that start together find each other by their addresses: none would ever be ready.
+        # Keep this init container even if you never restore. While a postStart hook runs, the kubelet publishes the
+        # pod's address only if one of its containers has already exited (kubernetes/kubernetes#85966). The hook
+        # below waits for a quorum, which requires those addresses, so pods that start together would deadlock.
         - name: address
           image: holdfast:0.2.0
           imagePullPolicy: IfNotPresent
@@ -190,7 +191,7 @@ spec:
             - |
               [ -n "$RESTORE_TO" ] || exit 0
               export HOLDFAST_NODE_ID=$((${POD_NAME##*-} + 1))
-              # Only the three founders are restored; further pods join them.
+              # Only the three initial members are restored; additional pods join them.
               [ "$HOLDFAST_NODE_ID" -le 3 ] || exit 0
               data=/var/lib/holdfast/data
               if [ -e "$data/identity" ] && [ ! -e "$data/.restoring" ]; then exit 0; fi
@@ -218,12 +219,12 @@ spec:
         - name: holdfast
           image: holdfast:0.2.0
           imagePullPolicy: IfNotPresent
-          # The pod's ordinal, from 0, is its node id, from 1. `exec`: signals reach the node.
+          # The node id is the pod's ordinal plus 1. `exec` ensures that signals reach the node.
           command: ["/bin/sh", "-c"]
           args:
             - |
               export HOLDFAST_NODE_ID=$((${POD_NAME##*-} + 1))
-              # Without a label for it (see above) each pod is a zone of its own.
+              # Without the zone label (see above), each pod is a separate zone.
               export HOLDFAST_NODE_ZONE=${POD_ZONE:-zone-$HOLDFAST_NODE_ID}
               export HOLDFAST_CLUSTER_ADVERTISED_HOST=$POD_NAME.holdfast-peers
               export HOLDFAST_TLS_PEER_CERT_FILE=/run/secrets/holdfast-peers/node-$HOLDFAST_NODE_ID.pem
@@ -236,7 +237,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             - name: HOLDFAST_URL
               value: http://127.0.0.1:8080
-            # For the hooks; the node itself reads the file.
+            # Used by the lifecycle hooks. The node itself reads the token file.
             - name: HOLDFAST_TOKEN
               valueFrom: { secretKeyRef: { name: holdfast, key: operator-token } }
           # The backup's location and keys, as HOLDFAST_BACKUP_* variables (docs/backup.md).
@@ -247,7 +248,7 @@ spec:
             - { name: ws, containerPort: 8083 }
             - { name: http, containerPort: 8080 }
             - { name: peer, containerPort: 7400 }
-          # By the program, from inside: the probes are open to the pod's own loopback only.
+          # The probes run `holdfast probe` inside the container, against the loopback address.
           startupProbe:
             exec: { command: ["holdfast", "probe", "live"] }
             periodSeconds: 2
@@ -264,9 +265,9 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 1
           lifecycle:
-            # A drain outlives a restart, on purpose; a pod that is back takes its work again. The hook must not
-            # fail: the kubelet would kill a voter that the others may be waiting for. Where there is no majority
-            # for long, it goes on beside the node.
+            # A drain persists across restarts, so undrain the node when its pod starts. The hook must not fail, or
+            # the kubelet would kill a voter that the other nodes may need for a quorum. If the first attempt fails,
+            # the hook keeps retrying in the background.
             postStart:
               exec:
                 command:
@@ -275,7 +276,7 @@ spec:
                   - |
                     undrain() { holdfast cluster undrain "$((${POD_NAME##*-} + 1))" --url "$HOLDFAST_URL" --wait 5m; }
                     undrain || { (until undrain; do sleep 5; done) </dev/null >/dev/null 2>&1 & }
-            # Leaderships move away, then connections are closed gently: no request fails.
+            # Transfer leaderships, then close connections gracefully, so that no request fails.
             preStop:
               exec:
                 command:

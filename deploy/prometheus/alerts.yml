@@ -1,7 +1,8 @@
-# Alerts for a Holdfast cluster. `page`: a person must look now; `ticket`: in working hours.
+# Alerting rules for a Holdfast cluster. Severity `page` requires immediate action; `ticket` can wait for working
+# hours.
 #
-# Each has a section in docs/operations.md that says what to do. Checked by `make test`: promtool
-# checks and tests them, and a real Prometheus evaluates them against a real cluster.
+# Each alert has a runbook in docs/operations.md. `make test` checks and tests the rules with promtool, and
+# evaluates them in a real Prometheus against a real cluster.
 groups:
   - name: holdfast-serving
     rules:
@@ -10,8 +11,8 @@ groups:
         for: 15s
         labels: { severity: page }
         annotations:
-          summary: "Node {{ $labels.instance }} does not answer"
-          description: The others go on as long as two of three run. Another failure would stop shards.
+          summary: "Node {{ $labels.instance }} is down"
+          description: The cluster stays available while every shard has a quorum. Another node failure could cause an outage.
           runbook: docs/operations.md#holdfastnodedown
 
       - alert: HoldfastShardWithoutLeader
@@ -20,21 +21,21 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "Shard {{ $labels.shard }} has no leader"
-          description: Its devices can neither write nor read. Nothing acknowledged is lost.
+          description: Reads and writes for the shard's devices fail. No acknowledged data is lost.
           runbook: docs/operations.md#holdfastshardwithoutleader
 
       - alert: HoldfastNodeUnfit
-        # What has an alert of its own, or is somebody's wish, is left out.
+        # Excludes reasons that have their own alert or that an operator requested.
         expr: holdfast_node_unfit{reason!~"draining|stopping|leaderless|quarantined|certificate|peer_certificate|link"} == 1
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} is not fit to serve: {{ $labels.reason }}"
-          description: The others have its shards and should have its devices. Another failure may stop shards.
+          summary: "{{ $labels.instance }} is unhealthy: {{ $labels.reason }}"
+          description: Its shards and devices should fail over to other nodes. Another node failure could cause an outage.
           runbook: docs/operations.md#holdfastnodeunfit
 
       - alert: HoldfastStaleCatalog
-        # HoldfastNodeUnfit pages for the cause; this names the consequence for rules and tenants.
+        # HoldfastNodeUnfit pages for the cause; this alert reports the effect on rules and tenants.
         expr: |
           holdfast_catalog_lease_age_seconds > 30
           and on (job, instance) sum by (job, instance) (holdfast_raft_leader) > 0
@@ -61,18 +62,18 @@ groups:
           runbook: docs/operations.md#holdfastdrainforgotten
 
       - alert: HoldfastNothingAcknowledged
-        # Devices publish, and nobody gets an answer: a failover that did not end.
+        # Publishes arrive but none is acknowledged, which indicates a stuck failover.
         expr: |
           sum by (job) (rate(holdfast_mqtt_publishes_total{qos="1"}[1m])) > 0
             unless sum by (job) (rate(holdfast_mqtt_pubacks_total[1m])) > 0
         for: 30s
         labels: { severity: page }
         annotations:
-          summary: "Devices publish to {{ $labels.job }} and nothing is acknowledged"
+          summary: "No publishes to {{ $labels.job }} are being acknowledged"
           runbook: docs/operations.md#holdfastnothingacknowledged
 
       - alert: HoldfastManyElections
-        # A failover elects once per shard; the same shard over and over means trouble.
+        # A failover causes one election per shard. Repeated elections in one shard indicate instability.
         expr: sum by (job, shard) (increase(holdfast_raft_elections_total[10m])) > 5
         for: 1m
         labels: { severity: ticket }
@@ -97,18 +98,18 @@ groups:
         for: 15s
         labels: { severity: page }
         annotations:
-          summary: "Node {{ $labels.instance }} is damaged and takes no part"
-          description: What it promised is lost or in doubt. Another failure would stop shards.
+          summary: "Node {{ $labels.instance }} is quarantined because of data corruption or loss"
+          description: Its Raft votes, log or identity are lost or cannot be trusted. Another node failure could cause an outage.
           runbook: docs/operations.md#holdfastnodequarantined
 
       - alert: HoldfastDamageFound
-        # The counter begins with the first finding, so there is nothing to compare it with.
+        # The series first appears with the first finding, so increase() would miss it.
         expr: holdfast_damage_found_total > 0
         for: 0s
         labels: { severity: ticket }
         annotations:
-          summary: "Node {{ $labels.instance }} has found damage in its {{ $labels.store }}"
-          description: It has repaired itself or is quarantined; the disk wants a look either way.
+          summary: "Node {{ $labels.instance }} detected corruption in its {{ $labels.store }}"
+          description: The node has either repaired itself or entered quarantine. Check its disk in both cases.
           runbook: docs/operations.md#holdfastdamagefound
 
       - alert: HoldfastReplicaLags
@@ -126,7 +127,7 @@ groups:
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has lost node {{ $labels.peer }}"
+          summary: "{{ $labels.instance }} is disconnected from node {{ $labels.peer }}"
           runbook: docs/operations.md#holdfastpeerdisconnected
 
       - alert: HoldfastPeerRejected
@@ -134,7 +135,7 @@ groups:
         for: 0s
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} refuses a peer: {{ $labels.reason }}"
+          summary: "{{ $labels.instance }} rejected a peer connection: {{ $labels.reason }}"
           runbook: docs/operations.md#holdfastpeerrejected
 
   - name: holdfast-machine
@@ -152,16 +153,16 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ({{ $labels.role }}) has expired: clients refuse it"
+          summary: "The certificate of {{ $labels.instance }} ({{ $labels.role }}) has expired: clients cannot connect"
           runbook: docs/operations.md#holdfastcertificateexpired
 
       - alert: HoldfastDiskLow
-        # Telemetry is refused below 512 MiB.
+        # Telemetry is rejected below 512 MiB.
         expr: holdfast_disk_free_bytes < 2 * 1024 * 1024 * 1024
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space"
           runbook: docs/operations.md#holdfastdisklow
 
       - alert: HoldfastDiskFilling
@@ -169,7 +170,7 @@ groups:
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full within a day at this rate"
+          summary: "The disk of {{ $labels.instance }} is predicted to be full within a day"
           runbook: docs/operations.md#holdfastdiskfilling
 
       - alert: HoldfastSlowDisk
@@ -178,16 +179,16 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "A hundredth of the syncs on {{ $labels.instance }} takes longer than {{ $value | humanizeDuration }}"
+          summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           runbook: docs/operations.md#holdfastslowdisk
 
       - alert: HoldfastDiskStalled
-        # The histogram of HoldfastSlowDisk counts only the syncs that return.
+        # The histogram behind HoldfastSlowDisk counts only fsyncs that complete.
         expr: holdfast_log_unsynced_age_seconds > 10
         for: 15s
         labels: { severity: page }
         annotations:
-          summary: "The disk of {{ $labels.instance }} does not complete a write"
+          summary: "Disk writes on {{ $labels.instance }} are stalled"
           runbook: docs/operations.md#holdfastdiskstalled
 
       - alert: HoldfastTenantShareExhausted
@@ -199,16 +200,16 @@ groups:
           runbook: docs/operations.md#holdfasttenantshareexhausted
 
       - alert: HoldfastManyOpenFiles
-        # A node raises its own limit up to 20,000, as far as it may.
+        # A node raises its own limit to at most 20,000, as far as the system allows.
         expr: process_open_fds{job="holdfast"} / process_max_fds{job="holdfast"} > 0.9
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the files open that it may open"
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its file descriptors"
           runbook: docs/operations.md#holdfastmanyopenfiles
 
       - alert: HoldfastMemoryHigh
-        # limits.memory_bytes_max is 4 GiB unless configured otherwise.
+        # Assumes the default limits.memory_bytes_max of 4 GiB.
         expr: process_resident_memory_bytes{job="holdfast"} > 4.5 * 1024 * 1024 * 1024
         for: 5m
         labels: { severity: ticket }
@@ -219,14 +220,14 @@ groups:
   - name: holdfast-load
     rules:
       - alert: HoldfastRefusals
-        # More than a hundredth of what arrives is refused.
+        # More than 1% of publishes are rejected.
         expr: |
           sum by (job) (rate(holdfast_mqtt_pubacks_total{reason!="success"}[5m]))
             / sum by (job) (rate(holdfast_mqtt_pubacks_total[5m])) > 0.01
         for: 2m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the publishes to {{ $labels.job }} are refused"
+          summary: "{{ $value | humanizePercentage }} of the publishes to {{ $labels.job }} are rejected"
           runbook: docs/operations.md#holdfastrefusals
 
       - alert: HoldfastSlowAcknowledgements
@@ -235,7 +236,7 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "A hundredth of the answers of {{ $labels.job }} takes longer than {{ $value | humanizeDuration }}"
+          summary: "p99 acknowledgement latency of {{ $labels.job }} is {{ $value | humanizeDuration }}"
           runbook: docs/operations.md#holdfastslowacknowledgements
 
       - alert: HoldfastServerErrors
@@ -243,7 +244,7 @@ groups:
         for: 2m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.route }} answers {{ $value | humanize }} requests a second with 5xx"
+          summary: "{{ $labels.route }} returns {{ $value | humanize }} 5xx responses per second"
           runbook: docs/operations.md#holdfastservererrors
 
   - name: holdfast-faults
@@ -253,8 +254,8 @@ groups:
         for: 0s
         labels: { severity: page }
         annotations:
-          summary: "A part of {{ $labels.instance }} panicked"
-          description: It was contained. It is a bug; make a support bundle and report it.
+          summary: "A component of {{ $labels.instance }} panicked"
+          description: "The panic was contained. This is a bug: collect a support bundle and report it."
           runbook: docs/operations.md#holdfastpanic
 
       - alert: HoldfastDeviceQuarantined
@@ -262,7 +263,7 @@ groups:
         for: 0s
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} has put a device into quarantine"
+          summary: "{{ $labels.instance }} quarantined a device"
           runbook: docs/operations.md#holdfastdevicequarantined
 
       - alert: HoldfastApplyMismatch
@@ -270,7 +271,7 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "Decisions are repeated all the time in {{ $labels.job }}"
+          summary: "Commands are repeatedly re-evaluated in {{ $labels.job }}"
           runbook: docs/operations.md#holdfastapplymismatch
 
   - name: holdfast-operations
@@ -280,7 +281,7 @@ groups:
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "Backup objects of {{ $labels.job }} were missing or damaged"
+          summary: "Backup objects of {{ $labels.job }} were missing or corrupt"
           runbook: docs/operations.md#holdfastbackupdamaged
 
       - alert: HoldfastBackupRetentionFailing
@@ -288,7 +289,7 @@ groups:
         for: 2h
         labels: { severity: ticket }
         annotations:
-          summary: "Expired backup objects of {{ $labels.job }} are not deleted"
+          summary: "Deletion of expired backup objects of {{ $labels.job }} is failing"
           runbook: docs/operations.md#holdfastbackupretentionfailing
 
       - alert: HoldfastRestoreMissed
@@ -300,12 +301,12 @@ groups:
           runbook: docs/operations.md#holdfastrestoremissed
 
       - alert: HoldfastBackupOld
-        # One node that reads the depot knows it for all.
+        # `min`, because any node that can read the backup store reports the age for the whole cluster.
         expr: min by (job) (holdfast_backup_restorable_age_seconds) > 300
         for: 15s
         labels: { severity: ticket }
         annotations:
-          summary: "What {{ $labels.job }} acknowledged in the last {{ $value | humanizeDuration }} is in no backup"
+          summary: "The latest restore point of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
           runbook: docs/operations.md#holdfastbackupold
 
       - alert: HoldfastRestorePaused
@@ -338,7 +339,7 @@ groups:
           runbook: docs/operations.md#holdfastconsumerlostrecords
 
       - alert: HoldfastRestoreDrillFailed
-        # Only the node that ran the drill knows of a failure that it could not store.
+        # If the drill report could not be stored, only the node that ran the drill reports the failure.
         expr: max by (job) (holdfast_backup_drill_failed) == 1
         for: 1m
         labels: { severity: ticket }
@@ -355,14 +356,14 @@ groups:
           runbook: docs/operations.md#holdfastrestoredrilloverdue
 
       - alert: HoldfastRouteStuck
-        # The pause between two attempts grows to five minutes.
+        # The retry backoff grows to five minutes.
         expr: |
           sum by (job, tenant, route) (increase(holdfast_route_failures_total[15m])) > 0
           unless sum by (job, tenant, route) (increase(holdfast_route_records_total{outcome="sent"}[15m])) > 0
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "The destination of route {{ $labels.route }} takes nothing; records wait in the feed"
+          summary: "All deliveries of route {{ $labels.route }} are failing; records remain in the feed"
           runbook: docs/operations.md#holdfastroutestuck
 
       - alert: HoldfastRouteShardsBlocked
@@ -408,7 +409,7 @@ groups:
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "Notifications of alarms are not delivered"
+          summary: "Delivery of alarm notifications is failing"
           runbook: docs/operations.md#holdfastnotificationsfailing
 
       - alert: HoldfastRuleReadingsUnevaluated
@@ -424,7 +425,7 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "Notifications to {{ $labels.destination }} fail; response code: {{ $labels.code }}"
+          summary: "Notifications to {{ $labels.destination }} are failing; response code: {{ $labels.code }}"
           runbook: docs/operations.md#holdfastdestinationfailing
 
       - alert: HoldfastConfigRefused
@@ -432,7 +433,7 @@ groups:
         for: 0s
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} refused its configuration; the former one stays in force"
+          summary: "Configuration reload failed on {{ $labels.instance }}; the previous configuration is still in use"
           runbook: docs/operations.md#holdfastconfigrefused
 
       - alert: HoldfastRestartNeeded
@@ -440,5 +441,5 @@ groups:
         for: 1h
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $value }} changed keys of {{ $labels.instance }} wait for a restart"
+          summary: "{{ $value }} changed configuration keys on {{ $labels.instance }} require a restart"
           runbook: docs/operations.md#holdfastrestartneeded

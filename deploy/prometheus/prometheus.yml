@@ -1,8 +1,8 @@
-# Prometheus for a Holdfast cluster. Names of the figures: docs/reference/metrics.md.
+# Prometheus configuration for a Holdfast cluster. Metrics reference: docs/reference/metrics.md.
 #
-# Checked by `make test` against a real Prometheus that scrapes a real cluster.
+# `make test` checks this file with a real Prometheus that scrapes a real cluster.
 global:
-  # Failovers take about a second; a coarser look does not see them.
+  # A failover takes about a second, so a longer interval would miss it.
   scrape_interval: 5s
   scrape_timeout: 4s
   evaluation_interval: 5s
@@ -11,16 +11,16 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # One job per cluster: alerts compare the nodes of one job with each other.
+  # Use one job per cluster, because the alerts compare the nodes within a job.
   - job_name: holdfast
     metrics_path: /metrics
-    # /metrics is open to the node's own machine; from elsewhere it wants a token with metrics:read. The
-    # file holds the token and nothing else; it is read again for every scrape.
+    # Scraping from another host requires a token with metrics:read. The file contains only the token, and is read
+    # again for every scrape.
     authorization:
       type: Bearer
       credentials_file: token
     static_configs:
-      # `holdfast cluster up` with the default ports. In production: one address per node, or
+      # The default ports of `holdfast cluster up`. In production, list one address per node, or use
       # file_sd_configs, or kubernetes_sd_configs with the Service `holdfast-peers`.
       - targets:
           - 127.0.0.1:18831

@@ -1,4 +1,4 @@
-# `promtool test rules`: when each alert fires, and that it does not fire too soon.
+# `promtool test rules`: checks that each alert fires, and that it does not fire too early.
 rule_files:
   - ../../deploy/prometheus/alerts.yml
 
@@ -21,8 +21,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: holdfast, instance: a }
             exp_annotations:
-              summary: Node a does not answer
-              description: The others go on as long as two of three run. Another failure would stop shards.
+              summary: Node a is down
+              description: The cluster stays available while every shard has a quorum. Another node failure could cause an outage.
               runbook: docs/operations.md#holdfastnodedown
 
   - name: a rule that keeps failing to evaluate readings
@@ -46,7 +46,7 @@ tests:
               summary: "Rule hot cannot evaluate some readings: wrong_type"
               runbook: docs/operations.md#holdfastrulereadingsunevaluated
 
-  - name: a failover is no alert, a shard without a leader is
+  - name: a leaderless shard alerts, but a failover does not
     interval: 1s
     input_series:
       - series: 'holdfast_raft_leader{job="holdfast", instance="a", shard="7"}'
@@ -63,10 +63,10 @@ tests:
           - exp_labels: { severity: page, job: holdfast, shard: "7" }
             exp_annotations:
               summary: Shard 7 has no leader
-              description: Its devices can neither write nor read. Nothing acknowledged is lost.
+              description: Reads and writes for the shard's devices fail. No acknowledged data is lost.
               runbook: docs/operations.md#holdfastshardwithoutleader
 
-  - name: publishes that nobody answers
+  - name: unacknowledged publishes
     interval: 5s
     input_series:
       - series: 'holdfast_mqtt_publishes_total{job="holdfast", instance="a", qos="1"}'
@@ -82,7 +82,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: holdfast }
             exp_annotations:
-              summary: Devices publish to holdfast and nothing is acknowledged
+              summary: No publishes to holdfast are being acknowledged
               runbook: docs/operations.md#holdfastnothingacknowledged
 
   - name: a replica that is far behind for minutes
@@ -104,7 +104,7 @@ tests:
               summary: b is 30k entries behind on shard 0
               runbook: docs/operations.md#holdfastreplicalags
 
-  - name: a disk that fills up, first slowly, then too far
+  - name: a disk that fills up, first slowly, then below the threshold
     interval: 1m
     input_series:
       - series: 'holdfast_disk_free_bytes{job="holdfast", instance="a"}'
@@ -117,17 +117,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, instance: a }
             exp_annotations:
-              summary: The disk of a is full within a day at this rate
+              summary: The disk of a is predicted to be full within a day
               runbook: docs/operations.md#holdfastdiskfilling
       - eval_time: 90m
         alertname: HoldfastDiskLow
         exp_alerts:
           - exp_labels: { severity: page, job: holdfast, instance: b }
             exp_annotations:
-              summary: b has 953.7MiB of disk left
+              summary: b has 953.7MiB of free disk space
               runbook: docs/operations.md#holdfastdisklow
 
-  - name: syncs that take long
+  - name: slow fsyncs
     interval: 15s
     input_series:
       - series: 'holdfast_log_sync_seconds_bucket{job="holdfast", instance="a", le="0.1"}'
@@ -142,7 +142,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, instance: a }
             exp_annotations:
-              summary: A hundredth of the syncs on a takes longer than 247ms
+              summary: p99 fsync latency on a is 247ms
               runbook: docs/operations.md#holdfastslowdisk
 
   - name: a stale catalog matters on a node that leads shards
@@ -181,7 +181,7 @@ tests:
               summary: Tenant acme keeps exceeding its share of shard_queue
               runbook: docs/operations.md#holdfasttenantshareexhausted
 
-  - name: a sync that never returns
+  - name: a stalled fsync
     interval: 15s
     input_series:
       - series: 'holdfast_log_unsynced_age_seconds{job="holdfast", instance="a"}'
@@ -194,7 +194,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: holdfast, instance: a }
             exp_annotations:
-              summary: The disk of a does not complete a write
+              summary: Disk writes on a are stalled
               runbook: docs/operations.md#holdfastdiskstalled
 
   - name: a broken link that is relayed is a ticket, not a page
@@ -213,10 +213,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, instance: a, peer: "2" }
             exp_annotations:
-              summary: a has lost node 2
+              summary: a is disconnected from node 2
               runbook: docs/operations.md#holdfastpeerdisconnected
 
-  - name: refusals beyond a hundredth
+  - name: more than 1% of publishes rejected
     interval: 15s
     input_series:
       - series: 'holdfast_mqtt_pubacks_total{job="holdfast", instance="a", reason="success"}'
@@ -229,10 +229,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast }
             exp_annotations:
-              summary: 5% of the publishes to holdfast are refused
+              summary: 5% of the publishes to holdfast are rejected
               runbook: docs/operations.md#holdfastrefusals
 
-  - name: a shard that changes its leader over and over
+  - name: a shard that has repeated leader elections
     interval: 15s
     input_series:
       - series: 'holdfast_raft_elections_total{job="holdfast", instance="a", shard="3"}'
@@ -248,7 +248,7 @@ tests:
               summary: Shard 3 changed its leader 40 times in 10 minutes
               runbook: docs/operations.md#holdfastmanyelections
 
-  - name: a configuration that was refused, and one that waits for a restart
+  - name: a failed reload, and a change that requires a restart
     interval: 15s
     input_series:
       - series: 'holdfast_config_reloads_total{job="holdfast", instance="a", result="refused"}'
@@ -264,17 +264,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, instance: a, result: refused }
             exp_annotations:
-              summary: a refused its configuration; the former one stays in force
+              summary: Configuration reload failed on a; the previous configuration is still in use
               runbook: docs/operations.md#holdfastconfigrefused
       - eval_time: 65m
         alertname: HoldfastRestartNeeded
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, instance: b }
             exp_annotations:
-              summary: 2 changed keys of b wait for a restart
+              summary: 2 changed configuration keys on b require a restart
               runbook: docs/operations.md#holdfastrestartneeded
 
-  - name: a certificate that ages, and one that has expired
+  - name: an expiring certificate, and one that has expired
     interval: 15s
     input_series:
       - series: 'holdfast_certificate_expiry_days{job="holdfast", instance="a", role="listeners"}'
@@ -297,10 +297,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: holdfast, instance: a, role: listeners }
             exp_annotations:
-              summary: "The certificate of a (listeners) has expired: clients refuse it"
+              summary: "The certificate of a (listeners) has expired: clients cannot connect"
               runbook: docs/operations.md#holdfastcertificateexpired
 
-  - name: a node that holds itself back, and one that somebody drained
+  - name: an unhealthy node, and a drained one
     interval: 15s
     input_series:
       - series: 'holdfast_node_unfit{job="holdfast", instance="a", reason="disk_low"}'
@@ -318,14 +318,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: holdfast, instance: a, reason: disk_low }
             exp_annotations:
-              summary: "a is not fit to serve: disk_low"
-              description: The others have its shards and should have its devices. Another failure may stop shards.
+              summary: "a is unhealthy: disk_low"
+              description: Its shards and devices should fail over to other nodes. Another node failure could cause an outage.
               runbook: docs/operations.md#holdfastnodeunfit
       - eval_time: 10m
         alertname: HoldfastAllNodesDrained
         exp_alerts: []
 
-  - name: drains without an end, and without anybody left
+  - name: a forgotten drain, and all nodes drained
     interval: 1m
     input_series:
       - series: 'holdfast_node_unfit{job="holdfast", instance="a", reason="draining"}'
@@ -365,10 +365,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: holdfast, instance: a }
             exp_annotations:
-              summary: a has put a device into quarantine
+              summary: a quarantined a device
               runbook: docs/operations.md#holdfastdevicequarantined
 
-  - name: what has moved away or left is not missed
+  - name: moved replicas and removed nodes do not alert
     interval: 15s
     input_series:
       - series: 'holdfast_raft_applied{job="holdfast", instance="a", shard="0"}'
@@ -385,7 +385,7 @@ tests:
         alertname: HoldfastPeerDisconnected
         exp_alerts: []
 
-  - name: a repaired backup, and a store that refuses deletes
+  - name: a repaired backup, and a store that rejects deletes
     interval: 1m
     input_series:
       - series: 'holdfast_backup_repairs_total{job="holdfast", instance="a"}'
@@ -401,7 +401,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast }
             exp_annotations:
-              summary: Backup objects of holdfast were missing or damaged
+              summary: Backup objects of holdfast were missing or corrupt
               runbook: docs/operations.md#holdfastbackupdamaged
       - eval_time: 90m
         alertname: HoldfastBackupRetentionFailing
@@ -411,7 +411,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast }
             exp_annotations:
-              summary: Expired backup objects of holdfast are not deleted
+              summary: Deletion of expired backup objects of holdfast is failing
               runbook: docs/operations.md#holdfastbackupretentionfailing
 
   - name: a new cluster beside the backup of a stopped one
@@ -431,7 +431,7 @@ tests:
         alertname: HoldfastRestoreMissed
         exp_alerts: []
 
-  - name: a backup that stands still, seen by one node that still reads the depot
+  - name: a stalled backup, reported by one node that can still read the store
     interval: 15s
     input_series:
       - series: 'holdfast_backup_restorable_age_seconds{job="holdfast", instance="a"}'
@@ -447,7 +447,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast }
             exp_annotations:
-              summary: What holdfast acknowledged in the last 7m 0s is in no backup
+              summary: The latest restore point of holdfast is 7m 0s old
               runbook: docs/operations.md#holdfastbackupold
 
   - name: a restored cluster that is resumed late
@@ -532,7 +532,7 @@ tests:
               summary: No restore drill of holdfast has passed on schedule
               runbook: docs/operations.md#holdfastrestoredrilloverdue
 
-  - name: a route whose destination takes nothing, beside one that only stumbles
+  - name: a route that always fails, and one that fails intermittently
     interval: 1m
     input_series:
       - series: 'holdfast_route_failures_total{job="holdfast", instance="a", tenant="default", route="hot"}'
@@ -550,7 +550,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, tenant: default, route: hot }
             exp_annotations:
-              summary: The destination of route hot takes nothing; records wait in the feed
+              summary: All deliveries of route hot are failing; records remain in the feed
               runbook: docs/operations.md#holdfastroutestuck
 
   - name: a route skips or misses records
@@ -579,7 +579,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, tenant: default, destination: ops, code: "535" }
             exp_annotations:
-              summary: "Notifications to ops fail; response code: 535"
+              summary: "Notifications to ops are failing; response code: 535"
               runbook: docs/operations.md#holdfastdestinationfailing
       - eval_time: 4m
         alertname: HoldfastRouteShardsBlocked
@@ -629,5 +629,5 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast }
             exp_annotations:
-              summary: Notifications of alarms are not delivered
+              summary: Delivery of alarm notifications is failing
               runbook: docs/operations.md#holdfastnotificationsfailing
