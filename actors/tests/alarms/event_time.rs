@@ -146,7 +146,7 @@ fn an_unreadable_time_is_counted_and_does_not_move_the_watermark() {
     let counts = story.rules.all[0].unevaluated.counts();
     let found: Vec<_> = counts.iter().map(|one| (one.reason.name(), one.count)).collect();
     assert_eq!(found, [("unreadable_time", 3)]);
-    assert!(counts[0].detail.starts_with("body.ts is a number"), "{counts:?}");
+    assert!(counts[0].detail.starts_with("body.ts is not a time"), "{counts:?}");
 }
 
 #[test]
